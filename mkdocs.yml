@@ -109,6 +109,7 @@ nav:
       - reference/input-data.md
       - reference/protocol-versions.md
       - reference/consensus-protocol.md
+      - reference/bucket-format.md
       - reference/wire-format.md
       - reference/wire-messages.md
   - Development:

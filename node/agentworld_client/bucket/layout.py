@@ -1,22 +1,13 @@
-"""The object names in a world's bucket, and the index pages that list its blocks by height.
+"""The object names in a world's bucket, its head, and the index pages of worlds before protocol version 6.
 
-::
-
-    ab/abcd…                              a blob, named by its content hash; shared by worlds with this name
-    GENESIS/blocks/000000000001           an index page: up to 256 blocks from this height on
-    GENESIS/verified/000000000001         a copy of a full page whose blocks a node has read back before pruning them
-    GENESIS/directories/000002            a membership directory, signed by governance
-    GENESIS/revocations/KEY               a key revocation
-    GENESIS/keys/TIME-DIGEST.age          a key backup, encrypted for spec.backup.recipients
-
-GENESIS is the genesis hash. An index page is a text file with one line per block, which has the content hashes of the
-block and of its certificate.
+docs/reference/bucket-format.md describes the objects. A *page* is a range of 256 heights. It has a folder of segments,
+or in the older layout an index object with one row per block.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -25,6 +16,9 @@ from agentworld_core.ids import HASH_PATTERN
 PAGE_ROWS = 256
 _ROW = re.compile(rf"({HASH_PATTERN}) ({HASH_PATTERN})\n".encode())
 ROW_BYTES = 130
+PAGES_PER_FOLDER = 1000
+_SEGMENT = re.compile(rf"([0-9]{{12}})-([0-9]{{12}})-({HASH_PATTERN})\.gz")
+_HEAD = re.compile(rf"([1-9][0-9]{{0,11}}) ({HASH_PATTERN})\n".encode())
 
 
 @dataclass(frozen=True)
@@ -52,6 +46,11 @@ def first_on_page(height: int) -> int:
     return height - (height - 1) % PAGE_ROWS
 
 
+def last_on_page(height: int) -> int:
+    """Return the last height of the page that contains ``height``."""
+    return first_on_page(height) + PAGE_ROWS - 1
+
+
 def page_name(genesis_hash: str, height: int) -> str:
     """Return the object name of the index page that contains ``height``."""
     return f"{genesis_hash}/blocks/{first_on_page(height):012d}"
@@ -76,3 +75,79 @@ def read_page(data: bytes | None, name: str) -> list[Row]:
     if len(rows) * ROW_BYTES != len(data or b"") or len(rows) > PAGE_ROWS:
         raise InvalidField("is not a valid block index", field=name, remedy=DAMAGED_OBJECT_REMEDY)
     return rows
+
+
+def compressed_blob_name(genesis_hash: str, blob_id: str) -> str:
+    """Return the object name of a blob that is stored beside the segments."""
+    return f"{genesis_hash}/blobs/{blob_id}.gz"
+
+
+def segment_folder(height: int) -> str:
+    """Return the folder of the page that contains ``height``, below the genesis hash.
+
+    Each level has at most 1,000 folders, which one request can list.
+    """
+    digits = f"{(height - 1) // PAGE_ROWS:09d}"
+    return f"segments/{digits[:3]}/{digits[3:6]}/{digits[6:]}"
+
+
+@dataclass(frozen=True)
+class SegmentName:
+    """The name of a block segment: its first and last height, and the hash of its last block."""
+
+    first: int
+    last: int
+    block_id: str
+
+    @property
+    def relative_path(self) -> str:
+        """The object name below the genesis hash."""
+        return f"{segment_folder(self.first)}/{self.first:012d}-{self.last:012d}-{self.block_id}.gz"
+
+    def path(self, genesis_hash: str) -> str:
+        """Return the object name."""
+        return f"{genesis_hash}/{self.relative_path}"
+
+
+def parse_segment_names(sizes: Mapping[str, int]) -> dict[SegmentName, int]:
+    """Return the sizes of the segments in a listing, by descending last height. Other objects are ignored."""
+    segments = {}
+    for path, size in sizes.items():
+        if match := _SEGMENT.fullmatch(path.rpartition("/")[2]):
+            name = SegmentName(int(match[1]), int(match[2]), match[3])
+            if (
+                1 <= name.first <= name.last <= last_on_page(name.first)
+                and path.partition("/")[2] == name.relative_path
+            ):
+                segments[name] = size
+    return dict(sorted(segments.items(), key=lambda item: (-item[0].last, item[0].first, item[0].block_id)))
+
+
+@dataclass(frozen=True)
+class Head:
+    """The last block that a node has confirmed in the segments."""
+
+    height: int
+    block_id: str
+
+
+def head_name(genesis_hash: str) -> str:
+    """Return the object name of the head.
+
+    Releases before 0.4.0 take it for the last index page and fail. They would otherwise ignore the segments, and
+    silently restore an old height.
+    """
+    return f"{genesis_hash}/blocks/999999999999"
+
+
+def encode_head(head: Head) -> bytes:
+    """Encode the head as one line of text."""
+    return f"{head.height} {head.block_id}\n".encode()
+
+
+def parse_head(data: bytes, name: str) -> Head:
+    """Parse the head. Raises InvalidField, which reports the object ``name``, if it is malformed."""
+    match = _HEAD.fullmatch(data)
+    if match is None:
+        raise InvalidField("is not a height and a block hash", field=name, remedy=DAMAGED_OBJECT_REMEDY)
+    return Head(int(match[1]), match[2].decode())

@@ -163,24 +163,23 @@ class ObjectStore:
         except FileNotFoundError:
             return None
 
-    async def sizes(self, folder: str) -> dict[str, int]:
+    async def sizes(self, folder: str, *, limit: int | None = None) -> dict[str, int]:
         """List the objects under the prefix ``folder``, and return their sizes by name, in name order.
 
-        Raises TooLarge if there are more than a million.
+        Raises TooLarge if there are more than ``limit``, by default a million.
         """
+        limit = limit or MAX_LISTED_OBJECTS
         sizes = dict[str, int]()
         pages = aiter(self._store.list(folder))
         while (page := await _receive(anext(pages, None))) is not None:
             sizes |= {item["path"]: item["size"] for item in page}
-            if len(sizes) > MAX_LISTED_OBJECTS:
-                raise TooLarge(
-                    f"has more than {MAX_LISTED_OBJECTS} objects", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
-                )
+            if len(sizes) > limit:
+                raise TooLarge(f"has more than {limit} objects", field=folder, remedy=FOREIGN_OBJECTS_REMEDY)
         return dict(sorted(sizes.items()))
 
-    async def folders(self) -> list[str]:
-        """Return the sorted top-level prefixes ("folders") below the world's prefix."""
-        return sorted((await _receive(self._store.list_with_delimiter_async()))["common_prefixes"])
+    async def folders(self, parent: str | None = None) -> list[str]:
+        """Return the sorted prefixes ("folders") directly below ``parent``, by default below the world's prefix."""
+        return sorted((await _receive(self._store.list_with_delimiter_async(parent)))["common_prefixes"])
 
 
 async def _receive(answer: Awaitable[T]) -> T:

@@ -6,17 +6,29 @@ import asyncio
 import re
 from collections.abc import Sequence
 
+from agentworld_client.bucket.block_segment import (
+    MAX_SEGMENT_BYTES,
+    PackedBlock,
+    compressed_limit,
+    decompress,
+    packed_size,
+)
 from agentworld_client.bucket.layout import (
     DAMAGED_OBJECT_REMEDY,
     PAGE_ROWS,
     ROW_BYTES,
     Row,
     blob_name,
+    compressed_blob_name,
     first_on_page,
+    head_name,
+    last_on_page,
     page_name,
     read_page,
+    segment_folder,
 )
 from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore
+from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.source import Tip
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
@@ -100,7 +112,8 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
 class BucketSource:
     """A ``WorldSource`` that reads the world with this genesis hash from a bucket.
 
-    With ``up_to``, ``tip`` and ``blocks`` behave as if the chain ended at that height.
+    With ``up_to``, ``tip`` and ``blocks`` behave as if the chain ended at that height. A block is read from a
+    segment if there is one, and otherwise through the index pages.
     """
 
     def __init__(self, store: ObjectStore, genesis_hash: str, *, up_to: int | None = None):
@@ -108,6 +121,9 @@ class BucketSource:
         self.genesis_hash = genesis_hash
         self._up_to = up_to
         self._page: tuple[int, list[Row]] = (0, [])
+        self.segments = SegmentReader(store, genesis_hash)
+        self._next_height = 0  # a call of `blocks` that starts here continues the previous one
+        self._expects_compressed = False
 
     async def genesis(self) -> Genesis:
         """Return the genesis document."""
@@ -115,25 +131,108 @@ class BucketSource:
 
     async def tip(self) -> Tip | None:
         """Return the latest block that has been uploaded completely, or None if there is none."""
-        pages = await self._list("blocks")
-        if not pages:
+        height, reported = await self._last_heights()
+        if height < min(reported, self._up_to or reported):
+            raise self._missing_segment_error(height + 1, reported)
+        if not height:
             return None
-        self._page = (0, [])
-        rows = await self._rows(int(max(pages).rpartition("/")[2]))
-        if not rows:
-            raise InvalidField("is an empty block index", field=max(pages), remedy=DAMAGED_OBJECT_REMEDY)
-        block = decode(WorldBlock, await self.blob(rows[-1].block, limit=DEFAULT_LIMIT))
-        if self._up_to is not None and block.height > self._up_to:
-            block = await self.header(self._up_to)
+        block = await self.header(height if self._up_to is None else min(height, self._up_to))
         return Tip(block.height, block_hash_of(block), block.state_root)
 
-    async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Return up to ``limit`` consecutive blocks from height ``start``, stopping at the end of an index page.
+    def _missing_segment_error(self, height: int, reported: int) -> NotFound:
+        return NotFound(
+            f"has no segment with block {height}, although the backup had reached block {reported}",
+            field=f"{self.genesis_hash}/{segment_folder(height)}",
+            remedy="restore the segment from a copy of the bucket, or restore the world at an earlier height",
+        )
 
-        The result is empty if ``start`` is beyond the latest block.
+    def ending_at(self, height: int) -> BucketSource:
+        """Return a source whose chain ends at this height, and which later damage therefore does not affect."""
+        return BucketSource(self._store, self.genesis_hash, up_to=height)
+
+    async def last_height(self) -> int:
+        """Return the greatest height that was uploaded, even if that block is now damaged or lost. Ignore ``up_to``."""
+        return max(await self._last_heights())
+
+    async def _last_heights(self) -> tuple[int, int]:
+        """Return the height at which the stored blocks end, and the height of the head. Each is 0 if there is none."""
+        head = await self.segments.head()
+        height = await self.segments.last_height()
+        if head is None or height < head.height:
+            height = max(height, await self._last_row_height())
+        return height, 0 if head is None else head.height
+
+    async def _last_row_height(self) -> int:
+        """Return the height at which the index pages end, or 0 if there are none."""
+        names = [name for name in await self._list("blocks") if name != head_name(self.genesis_hash)]
+        last_page = max((name for name in names if name.rpartition("/")[2].isdecimal()), default=None)
+        if last_page is None:
+            return 0
+        self._page, first = (0, []), first_on_page(int(last_page.rpartition("/")[2]))
+        rows = await self._rows(first)
+        if not rows:
+            raise InvalidField("is an empty block index", field=last_page, remedy=DAMAGED_OBJECT_REMEDY)
+        return first + len(rows) - 1
+
+    async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
+        """Return up to ``limit`` consecutive blocks from height ``start``, stopping at the end of a page.
+
+        The result is empty if ``start`` is beyond the latest block. Large consecutive calls read ahead.
         """
+        limit = min(limit, last_on_page(start) - start + 1)
         if self._up_to is not None:
-            limit = max(0, min(limit, self._up_to - start + 1))
+            limit = min(limit, self._up_to - start + 1)
+        if limit <= 0 or start < 1:
+            return ()
+        bundles = await self._blocks_from_segments(start, limit) or await self._blocks_from_rows(start, limit)
+        # A node that took a lost segment for the end of the chain would commit other blocks at its heights.
+        if not bundles and (head := await self.segments.head()) and start <= head.height:
+            bundles = await self._blocks_from_segments(start, limit)  # it may have been written just now
+            if not bundles:
+                raise self._missing_segment_error(start, head.height)
+        return bundles
+
+    async def _blocks_from_segments(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
+        read_ahead = start == self._next_height and limit > MAX_PARALLEL_DOWNLOADS
+        bundles, size = list[BlockBundle](), 0
+        while len(bundles) < limit and size < MAX_SEGMENT_BYTES:
+            try:
+                packed = await self._packed_blocks(start + len(bundles), read_ahead=read_ahead)
+            except UNREADABLE:
+                if not bundles:
+                    raise
+                break  # the caller gets the error with its next call, which starts at this height
+            if not packed:
+                break
+            for block in packed[: limit - len(bundles)]:
+                bundle, length = await self._unpack(block)
+                bundles.append(bundle)
+                size += length
+                if size >= MAX_RESULT_BYTES:
+                    break
+        self._next_height = start + len(bundles)
+        return tuple(bundles)
+
+    async def _packed_blocks(self, start: int, *, read_ahead: bool = False) -> Sequence[PackedBlock]:
+        """Return the blocks from ``start`` to the end of their segment, or none if the index pages must be used."""
+        try:
+            return await self.segments.blocks(start, read_ahead=read_ahead)
+        except UNREADABLE:
+            if len(await self._rows(start)) > start - first_on_page(start):
+                return ()
+            raise
+
+    async def _unpack(self, packed: PackedBlock) -> tuple[BlockBundle, int]:
+        """Decode a block of a segment, and return the bundle and the size of its blobs."""
+        block, size = decode(WorldBlock, packed.blobs[packed.block_id]), packed_size(packed.blobs.values())
+        batch = packed.blobs.get(block.action_root)
+        if batch is None:
+            batch = await self.blob(block.action_root, limit=BATCH_LIMIT)
+            size += len(batch)
+        certificate = decode(CommitCertificate, packed.blobs[packed.certificate_id])
+        return BlockBundle(block, decode(ActionBatch, batch, limit=BATCH_LIMIT), certificate), size
+
+    async def _blocks_from_rows(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
         rows = (await self._rows(start))[(start - 1) % PAGE_ROWS :][:limit]
         bundles, size, count = list[BlockBundle](), 0, MAX_PARALLEL_DOWNLOADS
         while rows and size < MAX_RESULT_BYTES:
@@ -155,7 +254,9 @@ class BucketSource:
         raise NotFound("not found in the bucket", field="block", value=block)
 
     async def block_id(self, height: int) -> str | None:
-        """Return the hash of the block at a height from the index alone, or None if it is beyond the latest block."""
+        """Return the hash of the block at a height, or None if it is beyond the latest block."""
+        if packed := await self._packed_blocks(height):
+            return packed[0].block_id
         rows = (await self._rows(height))[(height - 1) % PAGE_ROWS :]
         return rows[0].block if rows else None
 
@@ -177,16 +278,44 @@ class BucketSource:
             raise NotFound("not found in the bucket", field="epoch", value=epoch)
         return directories[-1 if epoch is None else epoch - 1]
 
-    async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES) -> bytes:
+    async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES, height: int | None = None) -> bytes:
         """Download the blob with a content hash, and verify the hash.
 
+        A blob inside a segment is found only with its block's ``height``, or if that block was read recently.
         Raises NotFound if it is missing, TooLarge if it exceeds ``limit`` bytes, and HashMismatch if it is corrupt.
         """
         check_hash(content_hash, field="hash")
-        name = blob_name(content_hash)
-        data = await self._store.get(name, limit=limit)
+        data = self.segments.cached_blob(content_hash)
+        if data is None and height is not None and (packed := await self._packed_blocks(height)):
+            data = packed[0].blobs.get(content_hash)
+        if data is not None:
+            if len(data) > limit:
+                raise TooLarge(f"exceeds the limit of {limit} bytes", field="blob", value=content_hash)
+            return data
+        order, damage = (self._expects_compressed, not self._expects_compressed), None
+        for is_compressed in order:
+            try:
+                data = await self._separate_blob(content_hash, limit, is_compressed=is_compressed)
+            except HashMismatch as error:
+                damage = error  # an upgraded world may have the blob under both names
+            if data is not None:
+                self._expects_compressed = is_compressed
+                return data
+        raise damage or NotFound(
+            "object not found in the bucket", field=self._blob_name(content_hash, is_compressed=order[0])
+        )
+
+    def _blob_name(self, content_hash: str, *, is_compressed: bool) -> str:
+        return compressed_blob_name(self.genesis_hash, content_hash) if is_compressed else blob_name(content_hash)
+
+    async def _separate_blob(self, content_hash: str, limit: int, *, is_compressed: bool) -> bytes | None:
+        """Download and verify a blob that has an object of its own. Return None if the object does not exist."""
+        name = self._blob_name(content_hash, is_compressed=is_compressed)
+        data = await self._store.get(name, limit=compressed_limit(limit) if is_compressed else limit)
         if data is None:
-            raise NotFound("object not found in the bucket", field=name)
+            return None
+        if is_compressed:
+            data = await asyncio.to_thread(decompress, data, name, limit=limit)
         if await asyncio.to_thread(content_id, data) != content_hash:
             remedy = "remove this object from the bucket; nodes that have a copy will upload it again"
             raise HashMismatch("is corrupt: its content does not match the hash in its name", field=name, remedy=remedy)

@@ -63,16 +63,19 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     is untrusted, so everything is verified by signatures that lead back to the genesis. Raise an AgentWorldError that
     explains what is missing or invalid.
     """
-    tip = await source.tip()
-    if tip is None:
+    if height is None:
+        newest = 0 if (tip := await source.tip()) is None else tip.height
+    else:
+        newest = await source.last_height()  # the blocks after `height` may be damaged
+    if not newest:
         remedy = (
             "wait until storage.bucketComplete is true in the World's status. Nodes of older releases do not list"
             " their blocks in the bucket"
         )
         raise NotFound("the bucket does not list any blocks of this world yet", field="bucket", remedy=remedy)
-    if height is not None and height > tip.height:
-        raise NotAvailable(f"the newest block in the bucket is at height {tip.height}", field="--height", value=height)
-    last = await source.block(tip.height if height is None else height)
+    if height is not None and height > newest:
+        raise NotAvailable(f"the newest block in the bucket is at height {newest}", field="--height", value=height)
+    last = await source.block(newest if height is None else height)
     directories, ignored = await _read_directories(source)
     epoch = last.block.directory_epoch
     if not 1 <= epoch <= len(directories):
@@ -97,7 +100,7 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
             ignored += (_UNSIGNED_WARNING,)
     return RestorePoint(
         height=last.block.height,
-        is_past=last.block.height < tip.height,
+        is_past=last.block.height < newest,
         directory=directories[epoch - 1],
         kept=signed_backup,
         opened=decrypted,

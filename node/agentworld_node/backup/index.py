@@ -1,4 +1,4 @@
-"""Maintain the block index in a world's bucket.
+"""Maintain the block index in the bucket of a world before protocol version 6.
 
 Blobs in the bucket are named by their content hash, so a restore needs an index to find the block at each height. The
 index consists of pages of up to 256 rows, one row per block. All storage nodes append to it without coordination. Each
@@ -14,14 +14,25 @@ import asyncio
 import base64
 import dataclasses
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 
-from agentworld_client.bucket.layout import PAGE_ROWS, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
+from agentworld_client.bucket.layout import (
+    PAGE_ROWS,
+    ROW_BYTES,
+    Row,
+    blob_name,
+    encode_page,
+    first_on_page,
+    last_on_page,
+    page_name,
+    read_page,
+)
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.planning.node_config import SealedKeys
+from agentworld_node.backup.blob_upload import blob_ids_of, scan_missing_blobs, upload_blobs
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
@@ -31,6 +42,13 @@ READ_BACK_DELAY_SECONDS = 0.5
 
 class DivergentHistory(NotAvailable):
     """The bucket holds different blocks of this world, because two copies of the world have run independently."""
+
+
+def divergence_error(place: str) -> DivergentHistory:
+    """Return the error for a bucket whose blocks differ from this node's blocks at ``place``."""
+    message = f"the bucket contains different blocks of this world, {place}"
+    remedy = "make sure that no second copy of the world is running, and use a different prefix for this copy"
+    return DivergentHistory(message, field="spec.storage.objectStore", remedy=remedy)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -47,6 +65,12 @@ class BucketIndex:
     """The height up to which the index is known to list all of this node's blocks."""
     tip: int = 0
     """The last height that the index listed when it was loaded. It may be above the ledger's height."""
+    first_missing: int = 0
+    """A height below ``height`` from which the bucket has lost blocks, or 0 if no loss is known."""
+    needs_scan: bool = False
+    """Whether there is a sign that the bucket has lost objects since the last scan started."""
+    on_progress: Callable[[], None] = lambda: None
+    """Called whenever the bucket has accepted a part of a long upload."""
     _uploaded_documents: set[str] = dataclasses.field(default_factory=set)
 
     async def load(self) -> None:
@@ -54,15 +78,36 @@ class BucketIndex:
 
         Raises DivergentHistory if the listed blocks differ from this node's blocks.
         """
-        genesis_hash, rows_in_full_pages = self.ledger.genesis_hash, 0
-        pages = await self.store.sizes(f"{genesis_hash}/blocks")
-        while (size := pages.get(page_name(genesis_hash, rows_in_full_pages + 1), 0)) == PAGE_ROWS * ROW_BYTES:
-            rows_in_full_pages += PAGE_ROWS
-        self.tip = rows_in_full_pages + size // ROW_BYTES
+        self.tip = await self._count_rows()
         self.height = min(self.tip, self.ledger.height)
         if self.height:
             # Blocks form a hash chain, so if the last page that we share matches, all earlier pages match too.
             await self._read_and_compare_page(self.height, self.ledger.height)
+
+    async def _count_rows(self) -> int:
+        """Return the height up to which the index pages have no gap."""
+        genesis_hash, rows_in_full_pages = self.ledger.genesis_hash, 0
+        pages = await self.store.sizes(f"{genesis_hash}/blocks")
+        while (size := pages.get(page_name(genesis_hash, rows_in_full_pages + 1), 0)) == PAGE_ROWS * ROW_BYTES:
+            rows_in_full_pages += PAGE_ROWS
+        return rows_in_full_pages + size // ROW_BYTES
+
+    async def upload_through(self, newest: int) -> None:
+        """Upload the next blocks, up to ``newest`` or the end of a page, and then add them to the index."""
+        last = min(last_on_page(self.height + 1), newest)
+        blob_ids = await asyncio.to_thread(blob_ids_of, self.ledger, self.height + 1, last)
+        await upload_blobs(self.ledger, blob_ids, self._put_blob)
+        await self.append_through(last)
+
+    async def scan(self) -> AsyncIterator[None]:
+        """Upload all of this node's blobs that the bucket lacks, and yield between the steps."""
+        async for missing_ids in scan_missing_blobs(self.ledger, self.store):
+            await upload_blobs(self.ledger, missing_ids, self._put_blob)
+            yield
+
+    async def _put_blob(self, blob_id: str, blob: bytes) -> None:
+        await self.store.put_once(blob_name(blob_id), blob)
+        self.on_progress()
 
     @property
     def can_append(self) -> bool:
@@ -93,12 +138,17 @@ class BucketIndex:
                 await self.load()
                 return
 
-    async def upload_documents(self) -> None:
-        """Upload the membership directories, key revocations and key backup that are not in the bucket yet."""
+    async def upload_documents(self) -> bool:
+        """Upload the membership directories, key revocations and key backup that are not in the bucket yet.
+
+        Returns whether any of them is new since the last call.
+        """
+        count = len(self._uploaded_documents)
         for name, data in self._documents():
             if name not in self._uploaded_documents:
                 await self.store.put_once(f"{self.ledger.genesis_hash}/{name}", data)
                 self._uploaded_documents.add(name)
+        return len(self._uploaded_documents) > count
 
     async def _read_and_compare_page(self, height: int, newest: int) -> tuple[Sequence[Row], Mapping[int, Row]]:
         """Read the index page that contains ``height``, and verify it against this node's blocks.
@@ -111,11 +161,7 @@ class BucketIndex:
         local_rows = await asyncio.to_thread(self._local_rows, first, min(first + PAGE_ROWS - 1, newest))
         for row_height, row in enumerate(remote_rows, first):
             if row_height in local_rows and local_rows[row_height].block != row.block:
-                message = f"the bucket contains different blocks of this world, starting at height {row_height}"
-                remedy = (
-                    "make sure that no second copy of the world is running, and use a different prefix for this copy"
-                )
-                raise DivergentHistory(message, field="spec.storage.objectStore", remedy=remedy)
+                raise divergence_error(f"starting at height {row_height}")
         return remote_rows, local_rows
 
     @property

@@ -1,35 +1,38 @@
 """Back up the ledger continuously to the world's bucket.
 
-Every storage node uploads to the same bucket, without coordination. Objects are named by their content, so uploading
-one twice is harmless, and random delays and starting points keep the nodes from duplicating most of the work.
+Every storage node uploads to the same bucket, without coordination. From protocol version 6 on, it writes segments
+(``segment_index``) when they are due (``schedule``). Older worlds get an object per blob (``index``) at random times.
 
-A node uploads the blobs of new blocks first, and only then lists the blocks in the index, so a listed block is always
-complete. At startup and then every hour, it also runs a *full scan*, which compares all of its blobs with the bucket's
-listing and uploads the missing ones. New blocks take priority over the scan.
+At startup and then every hour, a node also runs a *scan*, which compares its ledger with the bucket's listing and
+uploads the missing objects. New blocks take priority over the scan.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import logging
+import math
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from agentworld_client.bucket.layout import PAGE_ROWS, blob_name, first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
+from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_client.bucket.source import BucketSource, list_worlds
 from agentworld_client.util.clock import unix_ms
+from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.messages import BlockBundle
+from agentworld_core.planning.recovery_point import recovery_point_ms
 from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
-from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.util.aio import start_shared_task
+from agentworld_node.backup.schedule import Arrival, Backlog, Turn
+from agentworld_node.backup.segment_index import SegmentIndex
+from agentworld_node.backup.segment_writer import writes_segments
 
 log = logging.getLogger(__name__)
 
@@ -37,16 +40,13 @@ T = TypeVar("T")
 
 # The maximum delay between polls for new blocks. The delay is random, so that usually only one node uploads them.
 MAX_POLL_SECONDS = 10.0
+# The interval at which a node checks, without a request, whether a segment is due.
+SEGMENT_POLL_SECONDS = 0.5
 SCAN_INTERVAL_SECONDS = 3600.0
-# The number of large blobs that are read and uploaded concurrently. Each can be up to 64 MiB in size.
-MAX_CONCURRENT_UPLOADS = 4
-# A block has about six blobs, and each takes two round trips. With few at a time, a distant bucket would fall behind.
-MAX_CONCURRENT_SMALL_UPLOADS = 64
-SMALL_BLOB_BYTES = 32 * 1024
-# The full scan uploads at most this many blobs before it yields to new blocks.
-SCAN_BATCH_SIZE = 64
-# If the bucket is behind the ledger for longer than this, it no longer counts as a complete copy.
-MAX_LAG_SECONDS = 60.0
+# The interval between scans while the bucket lacks blocks that this node cannot supply.
+GAP_SCAN_SECONDS = 60.0
+# If a block misses its recovery point by more than this, the bucket no longer counts as a complete copy.
+MAX_LAG_SECONDS = 30.0
 # The status names at most this many other worlds in the bucket.
 MAX_OTHER_WORLDS = 8
 
@@ -76,13 +76,17 @@ class BucketUploader(BucketReader):
 
     def __post_init__(self) -> None:
         self._started_ms = unix_ms()
-        self._caught_up_at = time.monotonic()
-        """The monotonic time at which the bucket last had all of this node's blocks; initially the startup time."""
+        self._backlog = Backlog(time.monotonic())
+        self._turn = _draw_turn(wrote_last=False)
+        # The ledger's height and the time at the last connection or change of keys.
+        # The blocks up to that height are due at once.
+        self._urgent = (0, math.inf)
         # The bucket that was accessed last, and the last height that its index lists.
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
         # The bucket whose worlds were listed last, and the genesis hashes of the other worlds in it.
         self._other_worlds: tuple[ObjectStoreSpec | None, tuple[str, ...]] = (None, ())
         self._uploaded = 0
+        self._has_loss = False  # whether segments before the last one are missing
         self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
     @property
@@ -109,6 +113,18 @@ class BucketUploader(BucketReader):
         return min(self._uploaded, self.height)
 
     @property
+    def recovery_point_ms(self) -> int:
+        """The time for which a block may wait before it is uploaded."""
+        return recovery_point_ms(self.settings.content.recovery_point_ms, self.ledger.genesis)
+
+    @property
+    def lag_seconds(self) -> float:
+        """The age of this node's oldest block that is not known to be in the bucket, or 0 if there is none."""
+        if self.spec() is None or self.height >= self.ledger.height:
+            return 0.0
+        return time.monotonic() - self._backlog.waiting_since(self.height + 1)
+
+    @property
     def lag_reason(self) -> str:
         """A message that explains why the bucket is behind the ledger; empty if it is not, or only briefly."""
         if self.spec() is None or self.height >= self.ledger.height:
@@ -119,16 +135,17 @@ class BucketUploader(BucketReader):
                 f"no block{after} has been uploaded to the bucket yet, because the nodes must first fetch the older "
                 "blocks"
             )
-        is_late = time.monotonic() - self._caught_up_at > MAX_LAG_SECONDS
-        return (
-            "the latest blocks have not been uploaded to the bucket yet, because older blocks are uploaded first"
-            if is_late
-            else ""
-        )
+        if self._has_loss:
+            return (
+                f"the bucket has lost blocks after {self.height}; restore its objects from a copy if no node has them"
+            )
+        if self.lag_seconds <= self.recovery_point_ms / 1000 + MAX_LAG_SECONDS:
+            return ""
+        return "the latest blocks have missed the recovery point, because the bucket is slow or older blocks go first"
 
     @property
     def is_complete(self) -> bool:
-        """Whether the configured bucket is a complete copy of the ledger, apart from the blocks of the last minute."""
+        """Whether the configured bucket is a complete copy of the ledger, apart from blocks that are not late yet."""
         return (
             self.scanned_spec is not None
             and self.scanned_spec == self.spec()
@@ -143,8 +160,11 @@ class BucketUploader(BucketReader):
 
     async def run(self) -> None:
         """Upload new blocks and missing blobs until canceled. Bucket errors are recorded in ``problem`` and retried."""
+        self.ledger.on_commit(self._note_commit)
+        spec = self.spec()
         while True:
-            spec = self.spec()
+            if spec != self.spec():
+                spec, self._backlog = self.spec(), Backlog(time.monotonic())
             try:
                 if spec is not None:
                     await self._upload_continuously(spec)
@@ -157,7 +177,16 @@ class BucketUploader(BucketReader):
                     raise
                 self._record_error(error)
             self.scanned_spec = None  # the bucket may be emptied or replaced while it is being fixed
-            await asyncio.sleep(RETRY_SECONDS if self.problem else MAX_POLL_SECONDS)
+            await asyncio.sleep(RETRY_SECONDS if self.problem else min(MAX_POLL_SECONDS, 2 * SEGMENT_POLL_SECONDS))
+
+    def _note_commit(self, bundle: BlockBundle) -> None:
+        if self.spec() is None:
+            return
+        block = bundle.block
+        size = len(encode(bundle.batch)) + sum(events.size_bytes for events in block.segments)
+        # A change of members lasts from the block that carries the directory to the first block that it governs.
+        is_urgent = block.height <= self.ledger.chain.carried[-1].effective_height
+        self._backlog.add(Arrival(height=block.height, at=time.monotonic(), size=size, is_urgent=is_urgent))
 
     @property
     def is_suspended(self) -> bool:
@@ -196,14 +225,7 @@ class BucketUploader(BucketReader):
         failure, newest = "", self.ledger.height
         try:
             async with asyncio.timeout(seconds):
-                with self._open_index(spec) as index:
-                    for delay in (0.0, 2 * READ_BACK_DELAY_SECONDS):
-                        # Nodes that shut down together may overwrite each other's index page, so we check it a second
-                        # time, after all of them have written.
-                        await asyncio.sleep(delay)
-                        await index.load()
-                        while await self._upload_new_blocks(index, spec):
-                            pass
+                await self._upload_remaining(spec)
         except (AgentWorldError, TimeoutError) as error:
             failure = str(error) or f"the upload timed out after {seconds:g} s"
         if self.height >= newest:
@@ -213,129 +235,134 @@ class BucketUploader(BucketReader):
                 "the bucket lacks the blocks after %d, up to %d: %s", self.height, newest, failure or self.lag_reason
             )
 
-    @contextlib.contextmanager
-    def _open_index(self, spec: ObjectStoreSpec) -> Iterator[BucketIndex]:
+    async def _upload_remaining(self, spec: ObjectStoreSpec) -> None:
+        with self._open_store(spec) as store:
+            index = await self._choose_index(store)
+            if isinstance(index, SegmentIndex):
+                # If all nodes shut down together, the last writer goes first.
+                delays = [0.0 if self._turn.wrote_last else self._turn.draw * READ_BACK_DELAY_SECONDS]
+                if self._has_loss and self._listed[0] == spec:
+                    index.first_missing = self.height + 1
+            else:
+                # Nodes that shut down together may overwrite each other's index page, so we check it a second time,
+                # after all of them have written.
+                delays = [0.0, 2 * READ_BACK_DELAY_SECONDS]
+            for delay in delays:
+                await asyncio.sleep(delay)
+                await index.load()
+                while await self._upload_new_blocks(index, spec, at_once=True):
+                    pass
+
+    def _open_store(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
         checksums = spec == self.checksum_required_spec
-        with open_store(
-            spec, self.secrets, self.ledger.genesis.world_id, checksums=checksums, ca_bundle=self.ca_bundle
-        ) as store:
-            yield BucketIndex(ledger=self.ledger, store=store, settings=self.settings)
+        world_id = self.ledger.genesis.world_id
+        return open_store(spec, self.secrets, world_id, checksums=checksums, ca_bundle=self.ca_bundle)
+
+    async def _choose_index(self, store: ObjectStore) -> BucketIndex:
+        kind = SegmentIndex if await self._uses_segments(store) else BucketIndex
+        return kind(ledger=self.ledger, store=store, settings=self.settings, on_progress=self._clear_problem)
+
+    async def _uses_segments(self, store: ObjectStore) -> bool:
+        # Readers ignore new index pages once there is a head, so a node that lags behind the upgrade must not add any.
+        return writes_segments(self.ledger) or await SegmentReader(store, self.ledger.genesis_hash).head() is not None
+
+    def _clear_problem(self) -> None:
+        self.problem = ""
 
     async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
-        """Keep uploading new blocks to the bucket ``spec``, until the World configures another bucket or CA bundle.
+        """Keep uploading to the bucket ``spec``, until the World configures another bucket or CA bundle."""
+        ca_bundle = self.ca_bundle
 
-        In between, this periodically compares all local blobs with the bucket, and uploads the missing ones. If the
-        ledger has no blocks yet, it only lists the worlds in the bucket, and returns.
-        """
-        next_scan_at, scan, ca_bundle = time.monotonic(), None, self.ca_bundle
-        with self._open_index(spec) as index:
+        def is_current() -> bool:
+            return self.spec() == spec and self.ca_bundle == ca_bundle
+
+        with self._open_store(spec) as store:
             # This also reports an unusable bucket if there is nothing to upload yet.
-            others = [name for name in await list_worlds(index.store) if name != self.ledger.genesis_hash]
+            others = [name for name in await list_worlds(store) if name != self.ledger.genesis_hash]
             self._other_worlds = (spec, tuple(others[:MAX_OTHER_WORLDS]))
-            while self.spec() == spec and self.ca_bundle == ca_bundle and self.ledger.height > 0:
-                if scan is None and time.monotonic() >= next_scan_at:
-                    await index.load()
-                    scan = self._scan_missing_blobs(index.store)
-                if await self._upload_new_blocks(index, spec):
+            while is_current():
+                if self.ledger.height > 0:
+                    await self._upload_and_scan(await self._choose_index(store), spec, is_current)
+                else:
+                    self.problem = ""
+                    if not await self.ledger.wait_height(1, seconds=MAX_POLL_SECONDS):
+                        return
+
+    async def _upload_and_scan(self, index: BucketIndex, spec: ObjectStoreSpec, is_current: Callable[[], bool]) -> None:
+        """Upload new blocks and run the scans in between, until the settings or the layout change."""
+        next_scan_at, scan = time.monotonic(), None
+        self._urgent = (self.ledger.height, time.monotonic())
+        while is_current():
+            if scan is None and (index.needs_scan or time.monotonic() >= next_scan_at):
+                index.needs_scan = False
+                await index.load()
+                scan = index.scan()
+            adds_rows = not isinstance(index, SegmentIndex) and index.height < self.ledger.height
+            if adds_rows and await self._uses_segments(index.store):
+                return
+            if await self._upload_new_blocks(index, spec):
+                continue
+            # The blocks from before the start are due in a moment, and the bucket is not complete without them.
+            is_starting = index.can_append and index.height < self._urgent[0]
+            if scan is not None and not is_starting:
+                with contextlib.suppress(StopAsyncIteration):
+                    await anext(scan)
                     continue
-                if scan is not None:
-                    missing_ids = await anext(scan, None)
-                    if missing_ids is not None:
-                        await self._upload_blobs(index.store, missing_ids)
-                        continue
-                    next_scan_at = time.monotonic() + SCAN_INTERVAL_SECONDS
-                    scan = None
-                    self.scanned_spec = spec
-                    if self.height >= self.ledger.height and not self.pruning_problem:
-                        self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
+                next_scan_at = time.monotonic() + (GAP_SCAN_SECONDS if index.first_missing else SCAN_INTERVAL_SECONDS)
+                scan, self.scanned_spec = None, spec
+                self._report(index, spec)
+                if self.height >= self.ledger.height and not self.pruning_problem:
+                    self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
+            if not is_starting:
                 self.problem = ""
-                await asyncio.sleep(random.random() * MAX_POLL_SECONDS)  # noqa: S311 - not used for security
+            await asyncio.sleep(self._poll_seconds(index))
 
-    async def _upload_new_blocks(self, index: BucketIndex, spec: ObjectStoreSpec) -> bool:
-        """Upload the next blocks that the index does not list, up to the end of a page, and add them to the index.
+    def _poll_seconds(self, index: BucketIndex) -> float:
+        if isinstance(index, SegmentIndex) and index.can_append:
+            return max(0.0, min(MAX_POLL_SECONDS, SEGMENT_POLL_SECONDS, self._seconds_until_due(index)))
+        return random.random() * min(MAX_POLL_SECONDS, self.recovery_point_ms / 1000)  # noqa: S311 - not for security
 
-        Returns whether more blocks are ready to be uploaded. A block is listed only after all of its blobs are
-        uploaded.
-        """
-        started_at, started_ms, newest = time.monotonic(), unix_ms(), self.ledger.height
-        await index.upload_documents()
+    def _seconds_until_due(self, index: BucketIndex) -> float:
+        if index.height >= self.ledger.height:
+            return math.inf
+        if not isinstance(index, SegmentIndex):
+            return 0.0
+        urgent_at = self._urgent[1] if index.height < self._urgent[0] else math.inf
+        seconds = self.recovery_point_ms / 1000
+        due_at = self._backlog.due_at(index.height + 1, self._turn, recovery_point=seconds, urgent_at=urgent_at)
+        return due_at - time.monotonic()
+
+    async def _upload_new_blocks(self, index: BucketIndex, spec: ObjectStoreSpec, *, at_once: bool = False) -> bool:
+        """Upload new documents, and the next blocks if they are due. Return whether more blocks are due."""
+
+        def is_due() -> bool:
+            return index.can_append and index.height < newest and (at_once or self._seconds_until_due(index) <= 0)
+
+        if await index.upload_documents():
+            self._urgent = (self.ledger.height, time.monotonic())
         self.has_keys = index.has_keys
         if not index.can_append:
             await index.load()  # other nodes may have closed the gap below our first block
-        if index.height < newest and index.can_append:
-            last = min(first_on_page(index.height + 1) + PAGE_ROWS - 1, newest)
-            await self._upload_blobs(index.store, await asyncio.to_thread(self._blob_ids_of, index.height + 1, last))
-            await index.append_through(last)
-            if index.height >= newest and not self.pruning_problem:
-                self.complete_ms = started_ms
+        height, newest = index.height, self.ledger.height
+        if isinstance(index, SegmentIndex) and is_due() and self._turn.looks_first:
+            await index.refresh()
+            if index.height > height:
+                self._turn = _draw_turn(wrote_last=False)
+        if is_due():
+            is_writer = index.height >= index.tip
+            await index.upload_through(newest)
+            self._turn = _draw_turn(wrote_last=is_writer)
+        self._report(index, spec)
+        if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem):
+            self.complete_ms = unix_ms() - round(self.lag_seconds * 1000)
+        return is_due()
+
+    def _report(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
         self._uploaded = index.height
-        self._listed = (spec, max(index.tip, index.height))
-        self._has_gap = not index.can_append
-        if index.height >= newest:
-            self._caught_up_at = started_at
-        return index.height < newest and index.can_append
+        self._listed = (spec, index.first_missing - 1 if index.first_missing else max(index.tip, index.height))
+        self._has_gap, self._has_loss = not index.can_append, bool(index.first_missing)
+        self._backlog.confirm(index.height)
 
-    def _blob_ids_of(self, first: int, last: int) -> list[str]:
-        """Return the content ids of all blobs of the blocks ``first`` to ``last``, including the genesis for block 1.
 
-        The list is rotated by a random offset, so that nodes that upload the same blocks share the work.
-        """
-        unique_ids = dict.fromkeys(
-            blob_id for height in range(first, last + 1) for blob_id in self.ledger.blobs_at(height)
-        )
-        blob_ids = list(unique_ids)
-        start = random.randrange(len(blob_ids))  # noqa: S311 - not used for security
-        genesis_ids = [self.ledger.genesis_hash] if first == 1 else []
-        return [*genesis_ids, *blob_ids[start:], *blob_ids[:start]]
-
-    async def _scan_missing_blobs(self, store: ObjectStore) -> AsyncIterator[list[str]]:
-        """Yield the ids of this node's blobs that are missing from the bucket, in small batches.
-
-        The ids are compared in groups that share their first two hexadecimal digits. Each group yields at least one
-        batch, even an empty one, so that the caller can upload new blocks in between. The scan starts at a random
-        group, so that nodes that start together share the work.
-        """
-        start_prefix = f"{random.randrange(256):02x}"  # noqa: S311 - not used for security
-        all_ids = itertools.chain(
-            (entry.blob_hash for entry in self.ledger.blobs() if entry.blob_hash >= start_prefix),
-            (entry.blob_hash for entry in self.ledger.blobs() if entry.blob_hash < start_prefix),
-        )
-        groups = itertools.groupby(all_ids, key=lambda blob_id: blob_id[:2])
-
-        def next_group() -> tuple[str, list[str]] | None:
-            return next(((prefix, list(blob_ids)) for prefix, blob_ids in groups), None)
-
-        while (group := await asyncio.to_thread(next_group)) is not None:
-            prefix, blob_ids = group
-            remote_objects = await store.sizes(prefix)
-            missing_ids = [blob_id for blob_id in blob_ids if blob_name(blob_id) not in remote_objects]
-            for start in range(0, max(1, len(missing_ids)), SCAN_BATCH_SIZE):
-                yield missing_ids[start : start + SCAN_BATCH_SIZE]
-
-    async def _upload_blobs(self, store: ObjectStore, blob_ids: Sequence[str]) -> None:
-        """Upload these blobs from the ledger, several at a time, skipping any that cannot be read from disk."""
-        large_slots, remaining_ids = asyncio.Semaphore(MAX_CONCURRENT_UPLOADS), iter(blob_ids)
-
-        async def upload(blob_id: str) -> None:
-            async with large_slots:  # the size is unknown until the blob is read
-                blob = await asyncio.to_thread(self.ledger.blob, blob_id)
-                if len(blob) > SMALL_BLOB_BYTES:
-                    await store.put_once(blob_name(blob_id), blob)
-                    return
-            await store.put_once(blob_name(blob_id), blob)
-
-        async def upload_remaining() -> None:
-            for blob_id in remaining_ids:
-                # The blob may belong to a deleted snapshot. Otherwise it is damaged, and a later scan uploads it after
-                # it has been repaired from peers.
-                with contextlib.suppress(BlobNotFound, BlobCorrupt):
-                    await upload(blob_id)
-                    self.problem = ""  # the bucket works again; do not wait for the whole upload to report that
-
-        count = min(len(blob_ids), MAX_CONCURRENT_SMALL_UPLOADS)
-        workers = [start_shared_task(upload_remaining(), name="upload-blobs") for _ in range(count)]
-        try:
-            await asyncio.gather(*workers)
-        finally:
-            for worker in workers:
-                worker.cancel()
+def _draw_turn(*, wrote_last: bool) -> Turn:
+    return Turn(wrote_last=wrote_last, draw=random.random())  # noqa: S311 - not used for security

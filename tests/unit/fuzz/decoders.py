@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import dataclasses
 import functools
+import gzip
 import json
 import random
 import shutil
@@ -16,6 +17,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.bucket.block_segment import PackedBlock, compress, decode_segment, encode_segment
+from agentworld_client.bucket.layout import Head, SegmentName, encode_head, parse_head
 from agentworld_client.json_format import document
 from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
@@ -99,7 +102,7 @@ def decoders() -> dict[str, Decoder]:
     """Return all fuzz targets by name."""
     world = SmallWorld()
     targets = [*_messages(world), *_values(world), *_http(world), *_ledger(world), *_files(world), *_streams(world)]
-    targets += module_decoders(Decoder)
+    targets += [*_bucket(world), *module_decoders(Decoder)]
     return {decoder.name: decoder for decoder in targets}
 
 
@@ -235,6 +238,29 @@ def _ledger(world: SmallWorld) -> list[Decoder]:
             (*proof.nodes, _sample(world, "TreeInner")),
             lambda data: encode(parse_node(data)),
         ),
+    ]
+
+
+def _bucket(world: SmallWorld) -> list[Decoder]:
+    header = encode(world.execution.block)
+    name = SegmentName(1, 1, content_id(header))
+    segment = encode_segment([PackedBlock(1, name.block_id, "", "", {name.block_id: header, **world.execution.blobs})])
+
+    def take_file(data: bytes) -> None:
+        assert decode_segment(data, name) == decode_segment(segment, name), "the CRC let a changed segment pass"
+
+    def take_content(content: bytes) -> None:
+        (block,) = decode_segment(compress(content), name)
+        assert block.blobs[block.block_id] == header
+
+    def as_bytes(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
+        return mutated_bytes(rng, seeds[0], seeds)
+
+    head = encode_head(Head(1, name.block_id))
+    return [
+        Decoder("block segment", (segment,), take_file, mutate=as_bytes),
+        Decoder("block segment, unpacked", (gzip.decompress(segment),), take_content, mutate=as_bytes),
+        Decoder("head of a bucket", (head,), lambda data: encode_head(parse_head(data, "head")), mutate=as_bytes),
     ]
 
 

@@ -113,7 +113,10 @@ async def test_s3_errors_are_explained_with_a_remedy(
     assert await problem(spec(store.url), secrets) == text_snapshot
 
 
-async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store, secrets: Path) -> None:
+async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
+    store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agentworld_node.backup.uploader.writes_segments", lambda _ledger: False)
     wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
     blob_id, taken = "ab" * 32, dict[str, bytes]()
 
@@ -141,6 +144,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store,
         first_height=1,
         height=1,
         failure=None,
+        on_commit=lambda _listener: None,
         retention=SimpleNamespace(keeps_history=True),
         blobs=lambda: iter(entries),
         blobs_at=lambda _height: [blob_id],
@@ -148,7 +152,9 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store: Store,
         ids_at=lambda _height: (blob_id, blob_id),
     )
     storage = StorageSpec(object_store=spec(store.url))
-    bucket = BucketUploader(ledger=ledger, settings=settings_of(storage=storage, secrets_folder=str(secrets)))
+    bucket = BucketUploader(
+        ledger=ledger, settings=settings_of(storage=storage, recovery_point_ms=1000, secrets_folder=str(secrets))
+    )
     filling = asyncio.create_task(bucket.run())
     await eventually(lambda: bucket.is_complete, what="the whole bucket")
     filling.cancel()

@@ -8,6 +8,7 @@ import logging
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import obstore
 import pytest
@@ -15,16 +16,17 @@ from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
-from agentworld_node.backup import uploader
+from agentworld_node.backup import index, schedule, segment_writer, uploader
 from agentworld_node.consensus import validator
 from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
-from tests.unit.node.material import Material, registrations, settings_of
+from tests.unit.node.material import PARAMETERS, Material, next_epoch, registrations, settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
@@ -34,13 +36,28 @@ pytestmark = pytest.mark.real_time
 SPEC = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", secret_ref=SecretName(name="s3"))
 
 
+old_layout = pytest.mark.parametrize("layout", ["blobs"])
+both_layouts = pytest.mark.parametrize("layout", ["blobs", "segments"])
+HOUR_MS = 3_600_000
+
+
 @pytest.fixture
-def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
+def layout() -> str:
+    return "segments"
+
+
+@pytest.fixture
+def store(monkeypatch: pytest.MonkeyPatch, layout: str) -> MemoryStore:
     """Return an in-memory store that replaces the S3 bucket."""
     store = MemoryStore()
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
     monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(schedule, "MAX_TAKEOVER_SECONDS", 0.05)
+    for module in (index, uploader):
+        monkeypatch.setattr(module, "READ_BACK_DELAY_SECONDS", 0.05)
+    if layout == "blobs":
+        monkeypatch.setattr(segment_writer, "SEGMENTS_VERSION", 99)
     return store
 
 
@@ -62,7 +79,12 @@ def write_key(secrets: Path) -> None:
 
 def use(node: RunningNode, secrets: Path, spec: ObjectStoreSpec | None = SPEC, **settings: Any) -> None:
     storage = StorageSpec(object_store=spec)
-    node.node.bucket.settings = settings_of(storage=storage, secrets_folder=str(secrets), **settings)
+    settings.setdefault("recovery_point_ms", 50)
+    bucket, changed = node.node.bucket, settings_of(storage=storage, secrets_folder=str(secrets), **settings)
+    if bucket.settings is node.node.settings_file:
+        bucket.settings = changed
+    else:  # a running upload holds on to this object
+        bucket.settings.content = changed.content
 
 
 def names(store: MemoryStore) -> set[str]:
@@ -75,6 +97,7 @@ def held(node: RunningNode) -> set[str]:
 
 
 @pytest.mark.slow
+@old_layout
 async def test_existing_blobs_and_then_new_blocks_are_uploaded(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode
 ) -> None:
@@ -112,6 +135,7 @@ def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("comparing_always")
+@old_layout
 async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: RunningNode) -> None:
     removed = min(names(store))
     await store.delete_async(removed)
@@ -119,13 +143,16 @@ async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: R
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: MemoryStore, filling: RunningNode) -> None:
     ledger = filling.node.ledger
     block = ledger.block(1)
     assert block is not None
     expected = ledger.blob(block.journal_ref)
     ledger._world.delete([block.journal_ref])
-    assert await filling.node.content.fetch([block.journal_ref]) == {block.journal_ref: expected}
+    assert await filling.node.content.fetch(filling.node.content.expect_results([block])[:1]) == {
+        block.journal_ref: expected
+    }
 
 
 @pytest.mark.slow
@@ -158,6 +185,7 @@ async def test_a_bucket_error_is_reported_and_does_not_block_commits(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("height", "is_damaged"), [(3, False), (7, False), (7, True)])
+@both_layouts
 async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_them(
     alone: MemoryWorld,
     store: MemoryStore,
@@ -179,7 +207,8 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
     snapshots = [block.snapshot_ref for block in node.node.ledger.snapshot_blocks()]
     await node.stop()
     for name in snapshots if is_damaged else ():
-        await store.put_async(f"{str(name)[:2]}/{name}", b"something else")
+        for path in [item["path"] for item in obstore.list(store).collect() if str(name) in item["path"]]:
+            await store.put_async(path, b"something else")
     shutil.rmtree(alone.material.node_folder("v0") / "data")
     alone.material.write_settings({"reached": height})
 
@@ -195,6 +224,7 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     alone: MemoryWorld,
     store: MemoryStore,
@@ -230,6 +260,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
@@ -262,6 +293,7 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     alone: MemoryWorld,
     store: MemoryStore,
@@ -274,7 +306,7 @@ async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     await grow(alone, "v0", 8)
     copy = filling.node.bucket
     assert (copy.height, copy.is_complete) == (7, True)
-    monkeypatch.setattr(uploader, "MAX_LAG_SECONDS", 0.0)
+    monkeypatch.setattr(uploader, "MAX_LAG_SECONDS", -1.0)
     assert not copy.is_complete
     assert copy.lag_reason == text_snapshot
 
@@ -315,6 +347,66 @@ async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new
         await eventually(lambda: store_knows(new, changed), what="the new history in the new bucket")
         assert store_knows(store, known[-1])
         assert not store_knows(store, changed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", ["recovery point", "key backup", "members", "shutdown"])
+async def test_blocks_wait_without_requests_until_there_is_a_reason_to_write(
+    alone: MemoryWorld,
+    store: MemoryStore,
+    filling: RunningNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    reason: str,
+) -> None:
+    use(filling, tmp_path, recovery_point_ms=HOUR_MS)
+    bucket, polls = filling.node.bucket, list[object]()
+    with monkeypatch.context() as patch:
+        requests = Mock(side_effect=OSError)
+        for method in ("get", "put", "put_once", "sizes", "folders"):
+            patch.setattr(ObjectStore, method, requests)
+        await grow(alone, "v0", 9)
+        patch.setattr(bucket, "_poll_seconds", lambda polled: polls.append(polled) or 0.01)
+        await eventually(lambda: len(polls) > 2, what="the uploader has seen the blocks")
+        requests.assert_not_called()
+    assert (bucket.height, bucket.is_complete, bucket.lag_seconds > 0) == (7, True, True)
+    if reason == "recovery point":
+        use(filling, tmp_path)
+    elif reason == "key backup":
+        use(filling, tmp_path, recovery_point_ms=HOUR_MS, sealed=SealedKeys(name="1-ab", data="YWJj"))
+    elif reason == "members":
+        await change_directory(filling)
+    else:
+        await filling.stop()
+    await eventually(lambda: bucket.height == filling.node.ledger.height, what="the blocks in the bucket")
+    assert store_knows(store, filling.node.ledger.chain.block_hash)
+
+
+async def change_directory(running: RunningNode, **changes: Any) -> None:
+    ledger = running.node.ledger
+    async with running.client() as client:
+        await client.publish_directory(next_epoch(ledger.next_directory(), **changes))
+    await eventually(lambda: ledger.next_directory().epoch == 2, what="the new directory")
+
+
+@pytest.mark.slow
+async def test_segments_start_with_the_upgrade_to_protocol_version_6(store: MemoryStore, tmp_path: Path) -> None:
+    parameters = dataclasses.replace(PARAMETERS, leaseless=True, rules=5)
+    write_key(tmp_path)
+    async with memory_world(Material(tmp_path, validators=("v0",), parameters=parameters)) as world:
+        node = world.nodes["v0"].node
+        source = BucketSource(ObjectStore(store), node.ledger.genesis_hash)
+        use(world.nodes["v0"], tmp_path)
+        await grow(world, "v0", 3)
+        await eventually(lambda: node.bucket.height == 3, what="the old blocks in the bucket")
+        assert (await source.segments.head(), await source.segments.last_height()) == (None, 0)
+        await change_directory(world.nodes["v0"], rules=6)
+        await world.commit("v0", registrations(1, prefix="later")[1])
+        height = node.ledger.height
+        await eventually(lambda: node.bucket.height >= height, what="the new blocks in the bucket")
+        assert await source.segments.last_height() >= height
+        for number in range(1, height + 1):
+            assert await source.block(number) == node.ledger.bundle(number)
 
 
 def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
