@@ -444,7 +444,7 @@ class NodeStatus:
     storage_missing: int = _json_field(_number, "storage.missing")
     """The number of blocks and blobs that the node should have and is still fetching."""
     bucket_complete: bool = _json_field(_flag, "storage.bucket_complete")
-    """Whether the bucket has all the data that the node has."""
+    """Whether the bucket has all the data that the node has, except for the blocks within the recovery point."""
     bucket_problem: str = _json_field(_sentence, "storage.bucket_problem")
     bucket_keys: bool = _json_field(_flag, "storage.bucket_keys")
     """Whether the bucket also has an encrypted key backup."""
@@ -454,6 +454,8 @@ class NodeStatus:
     """The height up to which the bucket is complete."""
     bucket_late: str = _json_field(_sentence, "storage.bucket_late")
     """The reason why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
+    recovery_point_ms: int = _json_field(_number, "storage.recovery_point_ms")
+    """The longest time that a block waits for its upload; 0 if the node has no bucket, or runs 0.3.0 or earlier."""
     bucket_other_worlds: tuple[str, ...] | None = _json_field(_hashes_or_none, "storage.bucket_other_worlds")
     """The genesis hashes of other worlds of this name in the bucket; None if the node has not listed the bucket."""
     state_bytes: int = _json_field(_number, "state.bytes")
@@ -537,7 +539,8 @@ class StorageSummary:
 
     The bucket counts as a copy if the world can be restored from it. It must be complete for that. It must also have a
     key backup, except where the user keeps the keys elsewhere. ``bucket_problem`` says why it does not count, or why
-    new blocks do not reach it. ``bucket_height`` is the height up to which it is complete.
+    new blocks do not reach it. ``bucket_height`` is the height up to which it is complete. ``recovery_point_ms`` is the
+    longest one that a node applies, or 0 if none reports it.
     """
 
     holders: int = 0
@@ -548,6 +551,7 @@ class StorageSummary:
     bucket_problem: str = ""
     bucket_complete_ms: int = 0
     bucket_height: int = 0
+    recovery_point_ms: int = 0
 
 
 NO_KEYS = (
@@ -567,13 +571,12 @@ def storage_of(
     """
     statuses = {name: status for name, status in members.items() if status is not None}
     holders = [name for name, status in statuses.items() if status.is_holder]
-    bucket_complete = any(statuses[name].bucket_complete for name in holders)
+    late_reason = _late_backup_reason(statuses.values())
+    bucket_complete = not late_reason and any(statuses[name].bucket_complete for name in holders)
     lacks_keys = bucket_complete and not has_own_keys and not any(statuses[name].bucket_keys for name in holders)
     problems = [status.bucket_problem for status in statuses.values() if status.bucket_problem]
-    # The bucket is late only if it is late for every storage node, because one uploading node is enough.
-    late = [status.bucket_late for status in statuses.values() if "storage" in status.roles]
-    if late and all(late):
-        problems.append(late[0])
+    if late_reason:
+        problems.append(late_reason)
     if lacks_keys:
         problems.append(NO_KEYS)
     copies = len(holders)
@@ -591,7 +594,19 @@ def storage_of(
             (status.bucket_complete_ms for status in statuses.values() if has_own_keys or status.bucket_keys), default=0
         ),
         bucket_height=max((status.bucket_height for status in statuses.values()), default=0),
+        recovery_point_ms=max((status.recovery_point_ms for status in statuses.values()), default=0),
     )
+
+
+def _late_backup_reason(statuses: Iterable[NodeStatus]) -> str:
+    """Return why the backup is late, or an empty string if any storage node uploads in time, because one is enough.
+
+    A node that has fallen behind finds all of its own blocks in the bucket, so it does not overrule the nodes in sync.
+    """
+    uploaders = [status for status in statuses if "storage" in status.roles]
+    witnesses = [status for status in uploaders if status.in_sync] or uploaders
+    reasons = [status.bucket_late for status in witnesses]
+    return reasons[0] if reasons and all(reasons) else ""
 
 
 def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list[str]:

@@ -189,6 +189,14 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "Height up to which all blocks are in the bucket, or 0 if no bucket is configured",
     ),
+    "agentworld_bucket_lag_seconds": (
+        "gauge",
+        "Time for which this node's oldest block that is not in the bucket has waited, in seconds, or 0 if none waits",
+    ),
+    "agentworld_bucket_recovery_point_seconds": (
+        "gauge",
+        "Longest time that a block should wait for its upload, in seconds, or 0 if no bucket is configured",
+    ),
     "agentworld_pruned_height": (
         "gauge",
         "Height of the last block that this storage node has pruned and keeps only in the bucket, or 0 if none",

@@ -28,6 +28,39 @@ tests:
         eval_time: 4h
         exp_samples: [{labels: '{alertname="BackupOld", agentworld_dev_world="late"}', value: 1}]
 
+  - name: a missed recovery point is reported despite a node that is behind, but not if another node has uploaded
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_bucket_lag_seconds{namespace="a",agentworld_dev_world="late",pod="late-0"}', values: 10+60x12}
+      - {series: 'agentworld_bucket_recovery_point_seconds{namespace="a",agentworld_dev_world="late",pod="late-0"}', values: 30x12}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="late",pod="late-0"}', values: 9+60x12}
+      - {series: 'agentworld_bucket_height{namespace="a",agentworld_dev_world="late",pod="late-0"}', values: 7x12}
+      - {series: 'agentworld_bucket_lag_seconds{namespace="a",agentworld_dev_world="late",pod="late-1"}', values: 0x12}
+      - {series: 'agentworld_bucket_recovery_point_seconds{namespace="a",agentworld_dev_world="late",pod="late-1"}', values: 30x12}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="late",pod="late-1"}', values: 5x12}
+      - {series: 'agentworld_bucket_lag_seconds{namespace="a",agentworld_dev_world="idle",pod="idle-0"}', values: 10+60x12}
+      - {series: 'agentworld_bucket_recovery_point_seconds{namespace="a",agentworld_dev_world="idle",pod="idle-0"}', values: 30x12}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="idle",pod="idle-0"}', values: 9x12}
+      - {series: 'agentworld_bucket_height{namespace="a",agentworld_dev_world="idle",pod="idle-0"}', values: 7x12}
+      - {series: 'agentworld_bucket_lag_seconds{namespace="a",agentworld_dev_world="idle",pod="idle-1"}', values: 0x12}
+      - {series: 'agentworld_bucket_recovery_point_seconds{namespace="a",agentworld_dev_world="idle",pod="idle-1"}', values: 30x12}
+      - {series: 'agentworld_bucket_height{namespace="a",agentworld_dev_world="idle",pod="idle-1"}', values: 9x12}
+    promql_expr_test:
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertname=~"Backup.*",alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="BackupLate", agentworld_dev_world="late"}', value: 1}]
+
+  - name: the longest recovery point raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_bucket_lag_seconds{namespace="a",agentworld_dev_world="slow",pod="slow-0"}', values: 60+60x59 60+60x59 60+60x59 60+60x59}
+      - {series: 'agentworld_bucket_age_seconds{namespace="a",agentworld_dev_world="slow",pod="slow-0"}', values: 60+60x59 60+60x59 60+60x59 60+60x59}
+      - {series: 'agentworld_bucket_recovery_point_seconds{namespace="a",agentworld_dev_world="slow",pod="slow-0"}', values: 3600x239}
+      - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="slow",pod="slow-0"}', values: 2+1x239}
+      - {series: 'agentworld_bucket_height{namespace="a",agentworld_dev_world="slow",pod="slow-0"}', values: 1x59 61x59 121x59 181x59}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS[4h])', eval_time: 239m, exp_samples: []}
+
   - name: an outage of the World and the operator is still reported after a day
     interval: 4m
     input_series:

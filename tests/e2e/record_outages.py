@@ -116,7 +116,13 @@ def record_power_loss(namespace: Namespace, prometheus: Prometheus, folder: Path
     with serving(folder, PORT, host=host):
         namespace.apply(
             SECRET,
-            placed("backup", validator=NODE1, gateway=NODE1, storage={"objectStore": bucket_spec(host)}),
+            placed(
+                "backup",
+                validator=NODE1,
+                gateway=NODE1,
+                storage={"objectStore": bucket_spec(host)},
+                backup={"recoveryPoint": "2s"},
+            ),
             placed("hibernated", validator=NODE2, gateway=NODE2),
             placed("deleted", validator=NODE2, gateway=NODE2),
             *({**far, "metadata": {"name": name}} for name in ("far-a", "far-b")),

@@ -38,15 +38,11 @@ def bucket_spec(host: str, **more: str) -> Body:
     return {"bucket": "worlds", "endpoint": f"http://{host}:{PORT}", "secretRef": {"name": "s3"}, **more}
 
 
-def is_listed(folder: Path, block_hash: str) -> bool:
-    """Return whether the bucket's block index lists this block hash."""
-    return any(block_hash in page.read_text() for page in folder.glob("buckets/worlds/**/blocks/*"))
-
-
 def manifest(bucket: Body, recipient: str, **spec: Any) -> Body:
     """Return the manifest of a World that backs up its blocks and keys to ``bucket``."""
     storage = {"objectStore": bucket, "snapshotInterval": 4}
-    return world("harbor", validators={"replicas": 4}, storage=storage, backup={"recipients": [recipient]}, **spec)
+    backup = {"recipients": [recipient], "recoveryPoint": "2s"}
+    return world("harbor", validators={"replicas": 4}, storage=storage, backup=backup, **spec)
 
 
 def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Cluster, tmp_path: Path) -> None:
@@ -63,7 +59,10 @@ def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Clu
         head = verify_status(running, running.gateway_url())
         running.wait(
             "the newest block is in the bucket, with the keys",
-            lambda: is_listed(tmp_path, head.block_hash) and running.status["storage"]["holders"] == 5,
+            lambda: (
+                running.status["storage"].get("bucketHeight", 0) >= head.height
+                and running.status["storage"]["holders"] == 5
+            ),
         )
         height = head.height - 2
         before = asyncio.run(verify(running.gateway_url(), up_to=height))

@@ -184,6 +184,7 @@ class BackedUpTown(ProtectedTown):
         super().__init__(namespace, repository)
         self.identity = pyrage.x25519.Identity.generate()
         self.commit(BACKUP, "https://minio.example:9000", endpoint)
+        self.commit(BACKUP, "recoveryPoint: 30s", "recoveryPoint: 2s")
         self.commit(BACKUP, "age1-replace-with-your-public-key", str(self.identity.to_public()))
 
     def deploy(self) -> None:

@@ -11,15 +11,14 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.bucket.object_store import open_store, secrets_from_directory
+from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.errors import NotAvailable
-from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.messages import BlockBundle
 from agentworld_node.supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, RECIPIENT, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, world
-from tests.waiting import until
 
 
 @pytest.fixture
@@ -29,7 +28,8 @@ def port() -> int:
 
 async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_path: Path, port: int) -> None:
     storage = {"objectStore": object_store(port), "snapshotInterval": 4}
-    manifest = world(1, gateway={"replicas": 0}, storage=storage, backup={"recipients": [RECIPIENT]})
+    backup = {"recipients": [RECIPIENT], "recoveryPoint": "1h"}
+    manifest = world(1, gateway={"replicas": 0}, storage=storage, backup=backup)
     async with LocalWorld(tmp_path, manifest, SECRET) as local:
         with serving(tmp_path, port):
             await local.up()
@@ -38,18 +38,20 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_
                 await client.submit(registrations(actors), wait=True)
                 for _ in range(6):
                     (receipt,) = await client.submit(moves(actors, 1), wait=True)
-                block = await client.block(receipt["height"])
             state = await local.when(lambda state: state.storage.holders == 2, "the bucket is complete")
-            assert state.storage.bucket_problem == ""
-            folder = tmp_path / "buckets" / "worlds" / "games" / "aurora"
-            block_id = block_hash_of(block.block)
+            assert (state.storage.bucket_problem, state.storage.recovery_point_ms) == ("", 3_600_000)
+            async with local.client() as client:
+                (receipt,) = await client.submit(moves(actors, 1), wait=True)
+                block = await client.block(receipt["height"])
+                assert (await client.status())["storage"]["bucket_height"] < receipt["height"]
 
-            async def is_there() -> bool:
-                objects = {path.name: content_id(path.read_bytes()) for path in folder.glob("??/[!.]*")}
-                return block_id in objects and all(name == found for name, found in objects.items())
-
-            await until(is_there, "the newest block is in the bucket, and every object is whole")
-            await check_keys(port, tmp_path, block_id)
+            # A shorter recovery point applies to the block that already waits, without a restart.
+            processes = local.note_processes()
+            backup["recoveryPoint"] = "1s"
+            await local.apply(manifest, SECRET)
+            await local.when(lambda state: state.storage.bucket_height >= receipt["height"], "the block is uploaded")
+            assert local.note_processes() == processes
+            await check_keys(port, tmp_path, block)
 
         async with local.client() as client:
             (receipt,) = await client.submit(moves(actors, 1), wait=True)
@@ -62,14 +64,14 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_
         assert KEY not in local.logs()
 
 
-async def check_keys(port: int, folder: Path, blob_id: str) -> None:
+async def check_keys(port: int, folder: Path, bundle: BlockBundle) -> None:
     """Check that the correct credentials can read the bucket, and that wrong ones or a missing bucket are explained."""
     spec = ObjectStoreSpec(
         bucket="worlds", endpoint=f"http://127.0.0.1:{port}", prefix="games", secret_ref=SecretName(name="s3")
     )
     secrets = folder / "world" / "secrets"
     with open_store(spec, secrets_from_directory(secrets), "aurora") as bucket:
-        assert await bucket.get(f"{blob_id[:2]}/{blob_id}")
+        assert await BucketSource(bucket, await find_genesis(bucket)).block(bundle.block.height) == bundle
     wrong = folder / "wrong"
     await asyncio.to_thread(shutil.copytree, secrets, wrong)
     (wrong / "s3_secretAccessKey").write_text("another")

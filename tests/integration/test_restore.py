@@ -29,7 +29,6 @@ from agentworld_operator.resources.objects import data_of
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world
 from tests.unit.operator.fake_kube import FakeKube
-from tests.waiting import until
 
 
 async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -40,7 +39,7 @@ async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatc
         2,
         gateway={"replicas": 0},
         storage={"objectStore": object_store(port), "snapshotInterval": 4},
-        backup={"recipients": [str(identity.to_public())]},
+        backup={"recipients": [str(identity.to_public())], "recoveryPoint": "1h"},
     )
     with serving(tmp_path, port):
         async with LocalWorld(tmp_path, manifest, SECRET) as local:
@@ -51,19 +50,15 @@ async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatc
                 for _ in range(6):
                     await client.submit(moves(actors, 1), wait=True)
             head = await local.same_head(local.validators())
-            folder = tmp_path / "buckets" / "worlds" / "games" / "aurora"
-
-            async def is_there() -> bool:
-                pages = [path.read_text() for path in folder.glob("*/blocks/*")]
-                return any(head["block_hash"] in page for page in pages) and any(folder.glob("*/keys/*.age"))
-
-            await until(is_there, "the newest block and the keys are in the bucket")
-            await local.down()
+            await local.when(lambda state: state.storage.holders == 3, "the keys are in the bucket")
+            await local.down()  # writes the last blocks long before their recovery point
             shutil.move(local.data / "keys", tmp_path / "keys")
             shutil.rmtree(local.data)
 
             place = f"http://127.0.0.1:{port}/worlds/games/aurora"
             words = ["restore", place, "-f", str(tmp_path / "s3.yaml"), "--data", str(local.data), "-o", "json"]
+            verified = await run_cli("verify", place, "-f", str(tmp_path / "s3.yaml"), "-o", "json")
+            assert json.loads(verified.stdout)["block_hash"] == head["block_hash"]
             refused = await run_cli(*words)
             assert "no World manifest" in refused.stderr
             assert not local.data.exists()
@@ -166,12 +161,6 @@ async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp
             async with local.client() as client:
                 await client.submit(registrations(actors), wait=True)
             head = await local.same_head(local.validators())
-            folder = tmp_path / "buckets" / "worlds" / "games" / "aurora"
-
-            async def is_there() -> bool:
-                return any(head["block_hash"] in path.read_text() for path in folder.glob("*/blocks/*"))
-
-            await until(is_there, "the newest block is in the bucket")
             await local.down()
             shutil.rmtree(local.data)
 

@@ -419,6 +419,25 @@ groups:
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The RulesFailing
             condition names the file and the line. Deploy corrected rules.
 
+      - alert: BackupLate
+        # One node that uploads in time is enough. A node without waiting blocks proves nothing, because it may have
+        # fallen behind, so the heights decide whether blocks are missing.
+        expr: >-
+          min by (namespace, agentworld_dev_world) (
+            (agentworld_bucket_lag_seconds > 0) - agentworld_bucket_recovery_point_seconds
+          ) > 30
+          and max by (namespace, agentworld_dev_world) (agentworld_head_height)
+          > max by (namespace, agentworld_dev_world) (agentworld_bucket_height)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The backup of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} has missed its recovery point
+            by {{ $value | humanizeDuration }}.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. Under Storage,
+            Bucket Height is the last block that can be restored, and Bucket Problem gives the cause.
+
       - alert: BackupOld
         expr: time() - agentworld:world_backup_timestamp_seconds > 3 * 3600
         for: 5m

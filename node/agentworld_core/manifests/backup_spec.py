@@ -1,4 +1,4 @@
-"""The ``spec.backup`` section of a World: the recipients for whom its key backup is encrypted."""
+"""The ``spec.backup`` section of a World: its recovery point, and the recipients of its key backup."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import text, unique_strings
+from agentworld_core.manifests.fields import duration, text, unique_strings
 
 _PREFIX = "age"
 _BECH32_ALPHABET = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
@@ -57,10 +57,14 @@ _recipient = text(
 
 @dataclass(frozen=True, kw_only=True)
 class BackupSpec:
-    """The recipients who can restore the world from nothing but the bucket in ``spec.storage.objectStore``."""
+    """How soon blocks reach the bucket in ``spec.storage.objectStore``, and who can restore the world from it."""
 
     #: Public age keys (age1…) for which the key backup is encrypted. The backup is stored in the bucket, and contains
     #: the world's private keys, network identities and manifests. Anyone who has the private key of a recipient can
     #: therefore govern the world. If the list is empty, no key backup is written and you must back up the keys
     #: yourself.
     recipients: Annotated[tuple[str, ...], unique_strings(_recipient, 16)] = ()
+    #: Longest time that a block waits before it is written to the bucket. The loss of all nodes loses the blocks of
+    #: this time, plus the duration of one upload. From protocol version 6, a longer time needs fewer requests. Defaults
+    #: to 30s, or to 10s in a world that was created with an earlier protocol version. A change needs no restart.
+    recovery_point_ms: Annotated[int | None, duration("1s", "1h")] = None

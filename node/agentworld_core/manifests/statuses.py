@@ -272,8 +272,9 @@ class Storage:
     missing: Number = None
     #: Validators with the role storage that do not have a complete copy yet, or do not respond.
     pending_nodes: NodeNames = ()
-    #: Whether the bucket in spec.storage.objectStore holds the complete ledger. The bucket counts toward holders only
-    #: if it also has a key backup, or if you supplied all keys yourself.
+    #: Whether the bucket in spec.storage.objectStore holds the complete ledger, except for the blocks within the
+    #: recovery point. The bucket counts toward holders only if it also has a key backup, or if you supplied all keys
+    #: yourself.
     bucket_complete: bool | None = None
     #: Height up to which the bucket holds every block. These blocks can be restored if all nodes are lost.
     bucket_height: Number = None
@@ -283,6 +284,8 @@ class Storage:
     #: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks, it is updated
     #: once an hour.
     bucket_time: Time = ""
+    #: Recovery point that the running nodes apply, such as 30s. See spec.backup.recoveryPoint.
+    recovery_point: Annotated[str, text(32)] = ""
 
 
 @dataclass(frozen=True, kw_only=True)

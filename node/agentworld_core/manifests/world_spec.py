@@ -741,7 +741,7 @@ class WorldSpec:
     sequencer: SequencerSpec = SequencerSpec()
     #: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
     storage: StorageSpec = StorageSpec()
-    #: Encrypted backup of the world's keys, which is stored in the bucket of spec.storage.objectStore.
+    #: Recovery point and encrypted key backup for the bucket of spec.storage.objectStore.
     backup: BackupSpec = dataclasses.field(default_factory=BackupSpec)
     #: Resume a lost world from its backup in a bucket. The original world must no longer be running. This field never
     #: changes a running world, so it can stay in the manifest: applying that to a new cluster then restores the world.

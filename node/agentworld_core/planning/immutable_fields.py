@@ -101,8 +101,8 @@ def ineffective_fields(resource: Resource) -> list[str]:
         return []
     configured = changed_fields(resource.spec)
     paths = []
-    if resource.spec.backup.recipients and resource.spec.storage.object_store is None:
-        paths.append("spec.backup")  # The key backup is stored in the bucket, so it needs one.
+    if any(path.startswith("spec.backup.") for path in configured) and resource.spec.storage.object_store is None:
+        paths.append("spec.backup")  # The backup is stored in the bucket, so it needs one.
     if resource.spec.join is not None:
         paths += [path for path in _JOINTLY_DECIDED_FIELDS if path in configured]
     for unused_path, _ in marked_fields(WorldSpec, Unused):

@@ -20,6 +20,7 @@ from agentworld_core.manifests.fields import (
     as_manifest,
     camel_case,
     choice,
+    duration,
     identifier,
     integer,
     prune_to_schema,
@@ -145,6 +146,7 @@ class NodeSettings:
     - ``suspended``: the ids of the validators that are stopped on purpose, and are not expected to respond.
     - ``reached``: a height that the world is known to have reached, or 0 before its first block. A validator that
       starts below it waits for a peer that has the blocks, instead of committing different ones.
+    - ``recovery_point_ms``: ``spec.backup.recoveryPoint``, or None for the default that follows from the genesis.
     - ``sealed``: the encrypted key backup that nodes upload to the bucket.
     - ``renewal``: the new validator keys of a world that was restored without the old ones.
     - ``restored``: the bucket from which the world was restored, if that is not its own bucket, and the last valid
@@ -164,6 +166,7 @@ class NodeSettings:
     secrets_folder: Annotated[str, text()] = ""
     suspended: Annotated[tuple[str, ...], _strings] = ()
     reached: Annotated[int, _count] = 0
+    recovery_point_ms: Annotated[int | None, duration("1s", "1h")] = None
     sealed: SealedKeys = SealedKeys()
     renewal: Renewal = Renewal()
     restored: RestoreSpec | None = None

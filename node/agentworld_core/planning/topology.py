@@ -258,7 +258,11 @@ def build_node_settings(topology: Topology) -> NodeSettings:
     spec = topology.world.spec
     suspended = tuple(item.spec.validator_id for item in topology.validators if item.spec.suspend)
     sections = [name for name in vars(spec) if name in vars(NodeSettings())]
-    return NodeSettings(**{name: getattr(spec, name) for name in sections}, suspended=suspended)
+    return NodeSettings(
+        **{name: getattr(spec, name) for name in sections},
+        suspended=suspended,
+        recovery_point_ms=spec.backup.recovery_point_ms,
+    )
 
 
 def remote_peer_entries(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:

@@ -116,6 +116,7 @@ class StatusReporter:
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
             bucket_late=node.bucket.lag_reason,
+            recovery_point_ms=_recovery_point_ms(node),
             bucket_other_worlds=node.bucket.other_worlds,
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
@@ -166,6 +167,10 @@ def _sync_state(node: Node, *, is_ready: bool) -> str:
     if is_ready:
         return IN_SYNC
     return LAGGING if node.sync.has_peer_contact else SYNCING
+
+
+def _recovery_point_ms(node: Node) -> int:
+    return 0 if node.bucket.spec() is None else node.bucket.recovery_point_ms
 
 
 def _storage_state(node: Node) -> str:
@@ -316,6 +321,8 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
+    gauge("agentworld_bucket_lag_seconds", lambda: node.bucket.lag_seconds)
+    gauge("agentworld_bucket_recovery_point_seconds", lambda: _recovery_point_ms(node) / 1000)
     gauge("agentworld_pruned_height", lambda: node.pruned.height)
     gauge("agentworld_pruning_suspended", lambda: int(bool(node.bucket.pruning_problem)))
     gauge("agentworld_spare_votes", lambda: _spare_votes(node))

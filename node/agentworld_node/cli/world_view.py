@@ -17,6 +17,7 @@ from rich.text import Text
 
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
+from agentworld_core.manifests.fields import format_duration
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.local_worlds import world_arguments
@@ -194,7 +195,9 @@ def print_world(state: WorldState) -> None:
         ]
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
     if bucket_height := state.storage.bucket_height:
-        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}")
+        recovery_point_ms = state.storage.recovery_point_ms
+        suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
+        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}{suffix}")
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)

@@ -15,6 +15,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health import mark_unobserved
+from agentworld_core.manifests.fields import format_duration
 from agentworld_core.manifests.statuses import WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
 from agentworld_core.membership.parties import members_by_party
@@ -326,10 +327,21 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     return fields | {
         "bucketComplete": summary.bucket_complete,
         "bucketProblem": summary.bucket_problem or _unchecked_bucket_note(facts),
-        # Keep the stored height while the nodes are starting or stopped, and so do not report it.
-        "bucketHeight": summary.bucket_height or before.get("bucketHeight") or 0,
+        "bucketHeight": summary.bucket_height if _is_bucket_height_known(facts) else before.get("bucketHeight") or 0,
+        **({"recoveryPoint": format_duration(summary.recovery_point_ms)} if summary.recovery_point_ms else {}),
         **({"bucketTime": bucket_time} if bucket_time else {}),
     }
+
+
+def _is_bucket_height_known(facts: WorldFacts) -> bool:
+    """Return whether the bucket has been read. Nodes that are starting, or cannot reach it, report the height 0 too.
+
+    A new bucket may accept no block. The stored height is then that of the previous bucket, and must not be kept.
+    """
+    if facts.storage.bucket_height or facts.bucket_height is not None:
+        return True
+    is_listed = any(status.bucket_other_worlds is not None for status in facts.statuses.values())
+    return is_listed and bool(facts.storage.bucket_problem)
 
 
 def _unchecked_bucket_note(facts: WorldFacts) -> str:

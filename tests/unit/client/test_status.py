@@ -8,6 +8,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import (
+    IN_SYNC,
     ActiveModule,
     AlertsState,
     Epoch,
@@ -99,6 +100,7 @@ DOCUMENT: dict[str, Any] = {
         "bucket_complete_ms": 9,
         "bucket_height": 6,
         "bucket_late": "one block is on its way",
+        "recovery_point_ms": 30_000,
         "bucket_other_worlds": ["ef" * 32],
     },
     "state": {"bytes": 4096, "limit_bytes": 65536},
@@ -201,6 +203,7 @@ STATUS = NodeStatus(
     bucket_complete_ms=9,
     bucket_height=6,
     bucket_late="one block is on its way",
+    recovery_point_ms=30_000,
     bucket_other_worlds=("ef" * 32,),
     state_bytes=4096,
     state_limit_bytes=65536,
@@ -319,6 +322,13 @@ def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
     well = dataclasses.replace(late, bucket_height=9, bucket_late="")
     found = storage_of({"a": late, "b": well}, [])
     assert (found.bucket_height, found.bucket_problem) == (9, "")
+
+
+def test_node_that_has_fallen_behind_does_not_hide_a_late_backup() -> None:
+    behind = NodeStatus(roles=("storage",), storage_checked=True, bucket_complete=True, bucket_keys=True)
+    late = dataclasses.replace(behind, sync_state=IN_SYNC, bucket_complete=False, bucket_late="is late")
+    found = storage_of({"a": behind, "b": late}, [])
+    assert (found.bucket_problem, found.bucket_complete, found.holders) == ("is late", False, 2)
 
 
 def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys(

@@ -131,6 +131,7 @@ class FakeNodes:
         self.bucket_ms = 0
         """The time at which the bucket was last complete, or 0 if it never was."""
         self.bucket_height = 0
+        self.recovery_point_ms = 0
         self.bucket_problem = ""
         self.other_worlds: tuple[str, ...] | None = None
         """The other worlds that the nodes have found in the bucket. Nodes of older releases always report None."""
@@ -225,6 +226,7 @@ class FakeNodes:
             bucket_keys=self.bucket_ms > 0 and self._has_sealed_keys(),
             bucket_complete_ms=self.bucket_ms,
             bucket_height=self.bucket_height,
+            recovery_point_ms=self.recovery_point_ms,
             bucket_other_worlds=self.other_worlds,
             evidence=tuple(EvidenceSummary(hash=evidence_id(proof)) for proof in self.proofs),
             connected_peers=tuple(self._connected(node)),

@@ -32,7 +32,9 @@ class Listings:
         self.count, self.error = 0, ""
         original = ObjectStore.folders
 
-        async def folders(store: ObjectStore) -> list[str]:
+        async def folders(store: ObjectStore, prefix: str = "") -> list[str]:
+            if prefix:
+                return await original(store, prefix)
             self.count += 1
             if self.error:
                 raise GenericError(self.error)

@@ -18,7 +18,15 @@ def test_age_public_key_is_accepted_as_recipient() -> None:
 
 def test_backup_without_a_bucket_is_reported_as_ineffective() -> None:
     assert ineffective_fields(world(backup={"recipients": [KEY]})) == ["spec.backup"]
+    assert ineffective_fields(world(backup={"recoveryPoint": "5s"})) == ["spec.backup"]
     assert ineffective_fields(world(backup={"recipients": [KEY]}, storage={"objectStore": {"bucket": "worlds"}})) == []
+
+
+@pytest.mark.parametrize("wrong", ["0s", "999ms", "61m", "30 sec", 30])
+def test_invalid_recovery_point_is_rejected_with_its_field(wrong: object) -> None:
+    with pytest.raises(InvalidManifest) as caught:
+        world(backup={"recoveryPoint": wrong})
+    assert caught.value.field == "spec.backup.recoveryPoint"
 
 
 @pytest.mark.parametrize(

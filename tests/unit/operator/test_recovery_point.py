@@ -1,0 +1,51 @@
+"""The recovery point reaches the nodes without a restart, and the status reports only the blocks in the bucket."""
+
+from __future__ import annotations
+
+import pytest
+
+from agentworld_core.planning.node_config import NodeSettings
+from agentworld_core.planning.recovery_point import recovery_point_ms
+from agentworld_operator.plan.files import read_genesis
+from tests.unit.operator.buckets import NEW, settings
+from tests.unit.operator.harness import Harness, running
+
+
+def applied_ms(harness: Harness) -> int:
+    genesis = read_genesis(harness.kube.read("ConfigMap", "aurora-genesis"))
+    return recovery_point_ms(NodeSettings.from_dict(settings(harness)).recovery_point_ms, genesis)
+
+
+def pod_uids(harness: Harness) -> list[str]:
+    return [harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")]
+
+
+@pytest.mark.parametrize(("genesis", "default_ms"), [({}, 30_000), ({"rules": 5}, 10_000)], ids=["new", "older"])
+async def test_default_follows_from_the_genesis_and_a_change_restarts_no_pod(
+    genesis: dict[str, int], default_ms: int
+) -> None:
+    harness = await running(1, storage={"objectStore": NEW}, genesis=genesis)
+    assert "recoveryPoint" not in settings(harness)
+    assert applied_ms(harness) == default_ms
+    pods = pod_uids(harness)
+
+    harness.apply("World", "aurora", backup={"recoveryPoint": "90s"})
+    await harness.settle()
+    assert pod_uids(harness) == pods
+    assert "recoveryPoint" not in harness.world["storage"], "nodes of 0.3.0 ignore the setting"
+    harness.nodes.recovery_point_ms = applied_ms(harness)
+    await harness.settle()
+    assert harness.world["storage"]["recoveryPoint"] == "1m30s"
+
+
+async def test_height_is_kept_during_an_outage_but_not_for_a_bucket_without_blocks() -> None:
+    harness = await running(1, storage={"objectStore": NEW})
+    nodes = harness.nodes
+    nodes.height, nodes.bucket_height = 9, 7
+    await harness.settle()
+    nodes.bucket_height, nodes.bucket_problem, nodes.other_worlds = 0, "is unreachable", None
+    await harness.settle()
+    assert harness.world["storage"]["bucketHeight"] == 7
+    nodes.bucket_problem, nodes.other_worlds = "has denied the upload", ()
+    await harness.settle()
+    assert harness.world["storage"]["bucketHeight"] == 0
