@@ -1,6 +1,6 @@
 """Restore of a world from its bucket, for ``agentworld restore`` and ``kubectl agentworld restore``.
 
-``agentworld fork`` also opens buckets through this module.
+``agentworld fork`` and ``agentworld verify`` also open buckets through this module.
 """
 
 from __future__ import annotations
@@ -129,10 +129,11 @@ async def open_restore_job(
     )
     async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, store_spec):
         restore_plan = await plan_restore(source, documents, height=height, identity=identity_text)
-        for warning in restore_plan.restore_point.ignored:
+        point = restore_plan.restore_point
+        for warning in point.ignored:
             _warn(warning)
         yield RestoreJob(
-            source=source,
+            source=source.ending_at(point.height) if point.is_past else source,
             plan=restore_plan,
             store_spec=store_spec,
             documents=documents,

@@ -126,6 +126,14 @@ GenesisHash = Annotated[
 ]
 
 
+BucketOption = Annotated[
+    str | None,
+    typer.Option("--bucket", metavar="URL", help="Read the world from its bucket, as `agentworld restore` does."),
+]
+CredentialFiles = Annotated[
+    list[Path] | None,
+    typer.Option("--file", "-f", metavar="FILE", help="Manifest of the Secret with the bucket's credentials."),
+]
 Region = Annotated[str, typer.Option("--region", help="Region of the bucket, if its URL does not include it.")]
 
 

@@ -1,4 +1,4 @@
-"""Opening of the source from which a command reads a world: a node's address, a data directory or an archive."""
+"""Opening of the source from which a command reads a world: a node, a data directory, an archive or a bucket."""
 
 from __future__ import annotations
 
@@ -26,6 +26,22 @@ async def open_source(location: str) -> AsyncIterator[WorldSource]:
         yield source
     finally:
         source.close()
+
+
+@asynccontextmanager
+async def open_bucket_source(
+    url: str | None, files: list[Path] | None, *, region: str, genesis_hash: str | None, up_to: int | None
+) -> AsyncIterator[WorldSource]:
+    """Open the bucket at ``url``, or else that of the World in ``files``, which may also hold the credentials.
+
+    With ``up_to``, damage to the blocks after that height does not matter.
+    """
+    # These modules are slow to import.
+    from agentworld_node.cli.bucket_restore import open_bucket
+    from agentworld_node.supervisor.manifests import documents_in
+
+    async with open_bucket(url, documents_in(files or []), region=region, genesis_hash=genesis_hash) as (source, _):
+        yield source.ending_at(up_to) if up_to else source
 
 
 def _is_remote(location: str) -> bool:

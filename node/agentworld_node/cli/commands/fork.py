@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,7 +11,6 @@ import typer
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
-from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
@@ -33,15 +30,23 @@ from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.genesis_options import FuelLimit, Seed, genesis_fields
 from agentworld_node.cli.local.world_choice import minimal_manifests
 from agentworld_node.cli.local_worlds import default_base_dir, world_arguments
-from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Region, Settings, SourceOption
+from agentworld_node.cli.options import (
+    DEFAULT_GATEWAY,
+    BucketOption,
+    CredentialFiles,
+    Gateway,
+    GenesisHash,
+    Region,
+    Settings,
+    SourceOption,
+)
 from agentworld_node.cli.output import print_pairs
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
-from agentworld_node.cli.world_sources import open_source
+from agentworld_node.cli.world_sources import open_bucket_source, open_source
 from agentworld_node.module_files import parse_parameters, read_module
 from agentworld_node.supervisor.atomic_dir import create_dir_atomically
 from agentworld_node.supervisor.fork import genesis_spec, write_fork
-from agentworld_node.supervisor.manifests import documents_in
 from agentworld_node.supervisor.ports import is_free
 from agentworld_node.supervisor.world_dir import EDITABLE_MANIFESTS
 
@@ -69,14 +74,8 @@ async def fork(
     fuel_limit: FuelLimit = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
-    bucket: Annotated[
-        str | None,
-        typer.Option("--bucket", metavar="URL", help="Read the world from its bucket, as `agentworld restore` does."),
-    ] = None,
-    filename: Annotated[
-        list[Path] | None,
-        typer.Option("--file", "-f", metavar="FILE", help="Manifest of the Secret with the bucket's credentials."),
-    ] = None,
+    bucket: BucketOption = None,
+    filename: CredentialFiles = None,
     region: Region = "",
     genesis_hash: GenesisHash = None,
     data: Annotated[
@@ -107,8 +106,12 @@ async def fork(
     parameters = parse_parameters(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
     world_dir = data or default_base_dir() / name
+    if bucket is None:
+        origin = open_source(source or gateway)
+    else:
+        origin = open_bucket_source(bucket, filename, region=region, genesis_hash=genesis_hash, up_to=height)
     with create_dir_atomically(world_dir) as staging_dir:
-        async with _open_origin(source or gateway, bucket, filename or [], region, genesis_hash) as world_source:
+        async with origin as world_source:
             genesis = await check_trusted(world_source, genesis_hash)
             if genesis.world_id == name:
                 message = "is the name of the original world, so actions signed for one world would be valid in both"
@@ -202,18 +205,3 @@ def _fork_answer(
         "data": str(world_dir),
     }
     return Answer(document, print_text)
-
-
-@asynccontextmanager
-async def _open_origin(
-    location: str, bucket: str | None, files: list[Path], region: str, genesis_hash: str | None
-) -> AsyncIterator[WorldSource]:
-    """Open the world to fork: in ``bucket`` if it is set, and otherwise at the address or path ``location``."""
-    if bucket is None:
-        async with open_source(location) as source:
-            yield source
-        return
-    from agentworld_node.cli.bucket_restore import open_bucket  # The bucket client is slow to import.
-
-    async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (bucket_source, _):
-        yield bucket_source

@@ -10,10 +10,18 @@ import typer
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import BundleStore, Verifier
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceArgument
+from agentworld_node.cli.options import (
+    DEFAULT_GATEWAY,
+    BucketOption,
+    CredentialFiles,
+    Gateway,
+    GenesisHash,
+    Region,
+    SourceArgument,
+)
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox, print_verification_report
-from agentworld_node.cli.world_sources import open_source
+from agentworld_node.cli.world_sources import open_bucket_source, open_source
 
 
 @command(app)
@@ -37,6 +45,9 @@ async def verify(
         Path | None, typer.Option("--store", metavar="DIR", help="Directory in which to cache fetched blocks.")
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
+    bucket: BucketOption = None,
+    filename: CredentialFiles = None,
+    region: Region = "",
 ) -> Answer:
     """Verify every hash, link, signature and certificate of a world, and with --replay every state root.
 
@@ -50,8 +61,16 @@ async def verify(
     Examples:
         agentworld verify --replay --genesis-hash HASH
         agentworld verify world.tar --from 100 --to 200
+        agentworld verify --bucket s3://backups/worlds/aurora -f credentials.yaml
     """
-    async with open_source(source or gateway) as world_source:
+    if source and bucket is not None:
+        raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
+    # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
+    if bucket is not None or filename or region or (source or "").startswith("s3://"):
+        opening = open_bucket_source(bucket or source, filename, region=region, genesis_hash=genesis_hash, up_to=up_to)
+    else:
+        opening = open_source(source or gateway)
+    async with opening as world_source:
         verifier = Verifier(
             await world_source.genesis(),
             replay=replay,

@@ -1,0 +1,71 @@
+"""The buckets that releases wrote are verified and restored, also after the current code has added segments.
+
+``make-bucket`` has recorded them. The first release had no backup.
+"""
+
+from __future__ import annotations
+
+import json
+from operator import itemgetter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_node.supervisor.ports import free_port
+from tests.archives import extract
+from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4
+from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify
+
+head_of = itemgetter("genesis_hash", "height", "block_hash", "state_root")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "recording",
+    [*(pytest.param(older, marks=pytest.mark.long) for older in (RELEASE_2, RELEASE_3)), RELEASE_4],
+    ids=lambda directory: directory.name,
+)
+async def test_bucket_is_restored_and_continued_with_segments(recording: Path, tmp_path: Path) -> None:
+    extract(recording / "bucket.tar.xz", tmp_path)
+    earlier, last = (json.loads((tmp_path / name).read_text()) for name in ("earlier.json", "last.json"))
+    port = free_port()
+    storage = {"snapshotInterval": 4, "objectStore": object_store(port)}
+    spec = {"validators": {"replicas": 1}, "gateway": {"replicas": 0}, "storage": storage}
+
+    async def run(*words: object) -> Any:
+        result = await run_cli(*map(str, words), "-f", str(tmp_path / "manifests"), "-o", "json")
+        assert result.returncode == 0, result.stderr
+        return json.loads(result.stdout)
+
+    async def restore(name: str, *words: object) -> Any:
+        return await run("restore", "--identity", tmp_path / "identity.txt", "--data", tmp_path / name, *words)
+
+    with serving(tmp_path, port):
+        async with LocalWorld(tmp_path, resource("World", "aurora", **spec), SECRET) as local:
+            assert head_of(await restore("world")) == head_of(last)
+            local.write(resource("World", "aurora", **spec, governance={"rules": 6}), SECRET)
+            await local.up()
+            actors = agents(1)
+            async with local.client() as client:
+                for action in (*registrations(actors), *moves(actors, 4)):
+                    await client.submit([action], wait=True)
+                newest = await verify(client.url)
+                inner = (await client.block(newest["height"] - 1)).block
+                # Neither the restore nor the upgrade has changed the recovery point of the release.
+                assert (await client.status())["storage"]["recovery_point_ms"] == 10_000
+            await local.down()
+
+        url = f"http://127.0.0.1:{port}/worlds/games/aurora"
+        assert head_of(await run("verify", "--replay", "--bucket", url)) == head_of(newest)
+        assert (await restore("inner", "--height", inner.height))["state_root"] == inner.state_root
+
+    # The release's own objects still restore its blocks if every segment is damaged.
+    segments = list((tmp_path / "buckets").glob("**/segments/**/*.gz"))
+    assert segments
+    for segment in segments:
+        segment.write_bytes(segment.read_bytes()[:-40])
+    with serving(tmp_path, port):
+        assert head_of(await run("verify", "--to", last["height"])) == head_of(last)
+        assert head_of(await restore("earlier", "--height", earlier["height"])) == head_of(earlier)
