@@ -48,7 +48,7 @@ async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(tmp_path
         "consensus": {"blockInterval": "10ms"},
         "gateway": {"replicas": 1},
         "storage": {**storage, "pruneToBucket": True},
-        "backup": {"recipients": [str(identity.to_public())]},
+        "backup": {"recipients": [str(identity.to_public())], "recoveryPoint": "1s"},
     }
     async with LocalWorld(tmp_path, world(1, **spec), SECRET) as local:
         with serving(tmp_path, port):
@@ -66,7 +66,7 @@ async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(tmp_path
             await check_commands(local, tmp_path, receipt["height"])
 
         async with local.client(GATEWAY) as client:
-            status, text = await get(client.url, "/v1/blocks/1")
+            status, text = await get(client.url, f"/v1/blobs/{'ab' * 32}")  # the blocks may still be cached
             assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
             (receipt,) = await client.submit(moves(actors, 1), wait=True)
         await local.when(lambda state: "unreachable" in state.storage.bucket_problem, "the outage is reported")

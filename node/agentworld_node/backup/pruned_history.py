@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Sequence
 from typing import Any, Generic, TypeVar
 
-from agentworld_client.bucket.object_store import explained_errors, open_store
+from agentworld_client.bucket.layout import PAGE_ROWS
+from agentworld_client.bucket.object_store import explained_errors
 from agentworld_client.bucket.progress import silence_timeout
 from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
@@ -25,7 +27,17 @@ from agentworld_core.errors import AgentWorldError, Busy, NotAvailable, NotFound
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup.reader import BucketReader, download_blobs
+from agentworld_node.backup.hash_index import HashIndex, Table
+from agentworld_node.backup.reader import (
+    FIELD,
+    RESTORE_OBJECTS,
+    BlobResult,
+    BucketReader,
+    Reused,
+    download_blob,
+    download_blobs,
+)
+from agentworld_node.backup.segment_writer import writes_segments
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
@@ -45,9 +57,6 @@ MAX_BLOBS_PER_READ = 32
 MAX_EXPECTED_BLOBS = 4096
 MAX_DAMAGED_HEIGHTS = 64
 ABANDONED_READ_SECONDS = 120.0
-
-FIELD = BucketReader.field
-RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStore back at the bucket that has them"
 
 
 class _ResumableReads(Generic[T]):
@@ -95,13 +104,14 @@ class PrunedHistory:
     def __post_init__(self) -> None:
         #: Error messages by the height of a pruned block that was missing or corrupt. The pruner clears an entry.
         self.damage: dict[int, str] = {}
+        #: A table of the hash index that was missing or corrupt. The pruner rebuilds it.
+        self.damaged_table: Table | None = None
         self._outage, self._retry_at = "", 0.0
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._pending = 0
         self._block_reads = _ResumableReads[tuple[BlockBundle, ...]]()
         self._blob_reads = _ResumableReads[dict[str, bytes]]()
-        # Reusing the source keeps its connections open and its last page of the block index in memory.
-        self._source: tuple[tuple[ObjectStoreSpec, str], BucketSource] | None = None
+        self._readers = Reused[tuple[BucketSource, HashIndex]]()
         # Heights by blob id, for the blocks served last. A client can ask for any hash, so a missing blob counts as
         # damage only if we know that a block refers to it.
         self._expected_blobs: BoundedDict[str, int] = BoundedDict(max_size=MAX_EXPECTED_BLOBS)
@@ -112,6 +122,16 @@ class PrunedHistory:
         are.
         """
         return self.ledger.retention.archived
+
+    @property
+    def pages(self) -> int:
+        """The number of pages that have pruned blocks."""
+        return math.ceil(self.height / PAGE_ROWS)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether a read has found damage that is not yet known to be repaired."""
+        return bool(self.damage or self.damaged_table)
 
     async def blocks(self, start: int, *, limit: int) -> tuple[BlockBundle, ...]:
         """Download and verify pruned blocks from height ``start`` on: at least one, at most ``limit`` or about 4 MiB.
@@ -125,7 +145,7 @@ class PrunedHistory:
     async def _download_blocks(self, start: int, end: int) -> tuple[BlockBundle, ...]:
         stop_at = time.monotonic() + READ_SECONDS / 4
         bundles, size = list[BlockBundle](), 0
-        async with self._reading() as source:
+        async with self._reading() as (source, _):
             while (height := start + len(bundles)) < end:
                 try:
                     batch = await self._read_blocks(source, height, min(MAX_PARALLEL_DOWNLOADS, end - height))
@@ -156,18 +176,41 @@ class PrunedHistory:
     async def _download_blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
         blobs = dict[str, bytes]()
         stop_at = time.monotonic() + READ_SECONDS / 4
-        async with self._reading() as source:
-            async for group in download_blobs(source, blob_ids):
-                for blob_id, result in group.items():
+
+        def is_enough() -> bool:
+            size = sum(map(len, blobs.values()))
+            return size >= MAX_RESPONSE_DATA_BYTES or (size > 0 and time.monotonic() >= stop_at)
+
+        async with self._reading() as (source, index):
+            async for group in download_blobs(source, blob_ids, heights=self._expected_blobs):
+                for blob_id in group:
+                    result = group[blob_id]
+                    if isinstance(result, NotFound) and writes_segments(self.ledger):
+                        if is_enough():
+                            break
+                        result = await self._search(source, index, blob_id) or result
                     if isinstance(result, bytes):
                         blobs[blob_id] = result
                     elif blob_id in self._expected_blobs:
                         raise self._record_damage(self._expected_blobs[blob_id], result) from result
                     else:
                         log.debug("the bucket does not have a valid blob %s: %s", blob_id, result)
-                if blobs and (sum(map(len, blobs.values())) >= MAX_RESPONSE_DATA_BYTES or time.monotonic() >= stop_at):
+                if is_enough():
                     break
         return blobs
+
+    async def _search(self, source: BucketSource, index: HashIndex, blob_id: str) -> BlobResult | None:
+        """Download a blob whose block is unknown. Returns None if the hash index does not list it."""
+        found = await index.find(blob_id, self.pages)
+        if found is None:
+            return None
+        if isinstance(found, Table):
+            self.damaged_table = found
+            message = f"the object {found.path(self.ledger.genesis_hash)} is missing or corrupt in the bucket"
+            raise BucketUnavailable(message, field=FIELD, remedy="retry after the node has rebuilt it")
+        # The index has only the start of each hash, so it takes the block to tell damage from a made-up hash.
+        await self._read_blocks(source, found, 1)
+        return await download_blob(source, blob_id, height=found)
 
     async def check(self, source: BucketSource, height: int) -> BlockBundle:
         """Verify that a pruned block and its events and receipts are intact in the bucket, and return the block.
@@ -178,7 +221,7 @@ class PrunedHistory:
         (bundle,) = await self._read_blocks(source, height, 1)
         try:
             for link in result_refs(bundle.block):
-                await source.blob(link.blob_hash)
+                await source.blob(link.blob_hash, height=height)
         except AgentWorldError as error:
             raise self._record_damage(height, error) from error
         self.damage.pop(height, None)
@@ -212,7 +255,7 @@ class PrunedHistory:
         error = BucketUnavailable(message, field=FIELD, remedy=RESTORE_OBJECTS)
         if len(self.damage) < MAX_DAMAGED_HEIGHTS:
             self.damage[height] = str(error)
-        self._source = None  # its cached index page may be the damaged object
+        self._readers.forget()  # a cached index page may be the damaged object
         return error
 
     def required_spec(self) -> ObjectStoreSpec:
@@ -227,7 +270,7 @@ class PrunedHistory:
         return spec
 
     @contextlib.asynccontextmanager
-    async def _reading(self) -> AsyncIterator[BucketSource]:
+    async def _reading(self) -> AsyncIterator[tuple[BucketSource, HashIndex]]:
         """Provide access to the bucket for one request, enforcing the concurrency limit and the read timeout."""
         spec = self.required_spec()
         if time.monotonic() < self._retry_at:
@@ -241,7 +284,7 @@ class PrunedHistory:
             async with silence_timeout(READ_SECONDS), self._slots:
                 has_slot = True
                 with explained_errors(spec):
-                    yield self._source_for(spec)
+                    yield self._readers.get((spec, self.bucket.ca_bundle), lambda: self._open(spec))
         except TimeoutError:
             if not has_slot:
                 raise busy from None
@@ -254,12 +297,9 @@ class PrunedHistory:
         finally:
             self._pending -= 1
 
-    def _source_for(self, spec: ObjectStoreSpec) -> BucketSource:
-        ca_bundle = self.bucket.ca_bundle
-        if self._source is None or self._source[0] != (spec, ca_bundle):
-            with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, ca_bundle=ca_bundle) as store:
-                self._source = (spec, ca_bundle), BucketSource(store, self.ledger.genesis_hash)
-        return self._source[1]
+    def _open(self, spec: ObjectStoreSpec) -> tuple[BucketSource, HashIndex]:
+        store = self.bucket.connect(spec)
+        return BucketSource(store, self.ledger.genesis_hash), HashIndex(store, self.ledger.genesis_hash)
 
     def _record_outage(self, cause: str) -> BucketUnavailable:
         """Record a bucket outage, so that reads fail immediately for a few seconds, and return the error to raise."""

@@ -1,15 +1,11 @@
 """Prune old blocks from a storage node after verifying them in the bucket (``spec.storage.pruneToBucket``).
 
-The unit of pruning is one page of the block index, 256 blocks. The steps are ordered so that a crash between any two
-loses nothing:
+The unit of pruning is one page, 256 blocks. The steps are ordered so that a crash between any two loses nothing:
 
-1. Read every object of the page back from the bucket and compare it with its hash. Upload it again if it is wrong.
-2. Write a copy of the page to ``GENESIS/verified/``.
+1. Read every block of the page back from the bucket, never from a cache. Upload it again if it is wrong.
+2. Mark the page as verified, which tells a new node that it need not fetch these blocks. The mark is the page's table
+   in the ``hash_index``, or before protocol version 6 its copy among the ``verified_pages``.
 3. Move the ledger's first height past the page in one transaction, then delete the blocks.
-
-The copy has two purposes. It tells a new node which blocks it need not fetch. It also protects the index: nodes
-overwrite a page under ``blocks/`` while it fills up, so a delayed write can replace a full page with a shorter one
-after we have pruned its blocks. Only full pages are ever written to ``verified/``, so we can repair the index from it.
 """
 
 from __future__ import annotations
@@ -19,31 +15,27 @@ import logging
 import math
 import random
 import time
-from collections.abc import Sequence
+from functools import partial
 
 from agentworld_client.bucket.layout import (
     PAGE_ROWS,
-    ROW_BYTES,
-    Row,
-    blob_name,
-    encode_page,
     first_on_page,
-    page_name,
-    read_page,
     verified_page_name,
 )
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
 from agentworld_client.bucket.progress import silence_timeout
-from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
-from agentworld_core.codec import DEFAULT_LIMIT, decode
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_core.ledger.validate import check_committed
-from agentworld_core.messages import CommitCertificate, WorldBlock
-from agentworld_node.backup.pruned_history import FIELD, RESTORE_OBJECTS, PrunedHistory
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_node.backup.hash_index import HashIndex, Table
+from agentworld_node.backup.pruned_history import PrunedHistory
+from agentworld_node.backup.reader import FIELD, RESTORE_OBJECTS
+from agentworld_node.backup.segment_writer import writes_segments
 from agentworld_node.backup.uploader import BucketUploader
-from agentworld_node.ledger.blocks import result_refs
+from agentworld_node.backup.verified_pages import VerifiedPages, count_pages, divergent_history_error
+from agentworld_node.backup.verified_segments import blob_ids_of, verify_segments
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import sleep_aligned
@@ -55,7 +47,8 @@ POLL_SECONDS = 2.0
 CHECK_SECONDS = 60.0
 RETRY_SECONDS = 10.0
 CHECK_TIMEOUT_SECONDS = 60.0
-CONCURRENT_BLOCKS = 4
+# A sample of a block segment costs a listing. In between, a spot check reads only the mark of the last pruned page.
+SAMPLE_SECONDS = 3600.0
 
 
 @dataclass(eq=False, kw_only=True)
@@ -71,6 +64,8 @@ class Pruner:
     is_intact: bool = False
     """Whether the last check found the pruned blocks in the bucket."""
     _has_checked: bool = False
+    _sampled_spec: ObjectStoreSpec | None = None
+    _next_sample_at: float = 0.0
 
     @property
     def is_enabled(self) -> bool:
@@ -107,6 +102,7 @@ class Pruner:
         while True:
             if not (self.is_enabled or self.pruned.height):
                 self.pruned.damage.clear()
+                self.pruned.damaged_table = None
                 self.bucket.pruning_problem = ""
             elif time.monotonic() >= checked_at + self._check_interval():
                 await self._run_once()
@@ -116,7 +112,7 @@ class Pruner:
     def _check_interval(self) -> float:
         if self.bucket.pruning_problem:
             return RETRY_SECONDS
-        has_work = bool(self.pruned.damage) or self._is_missing_history() or self._next_page() is not None
+        has_work = self.pruned.is_damaged or self._is_missing_history() or self._next_page() is not None
         return 0.0 if has_work else CHECK_SECONDS
 
     def _is_missing_history(self) -> bool:
@@ -159,7 +155,9 @@ class Pruner:
                 try:
                     async with silence_timeout(CHECK_TIMEOUT_SECONDS):
                         await self._adopt_pruned_pages(store)
-                        await self._check_pruned(store)
+                        if await self._needs_samples(store, spec):
+                            await self._check_pruned(store)
+                            self._sampled_spec, self._next_sample_at = spec, time.monotonic() + SAMPLE_SECONDS
                 except TimeoutError:
                     message = f"the bucket {spec.bucket} did not respond within {CHECK_TIMEOUT_SECONDS:g} s"
                     raise BucketUnavailable(message, field=FIELD, remedy="check the object store") from None
@@ -192,19 +190,29 @@ class Pruner:
         """Record which blocks other nodes have verified and pruned, so that a new node does not fetch them."""
         if self._is_missing_history():
             last_missing = self.ledger.first_height - 1
-            # Pages are verified in order, so a binary search finds the last one.
-            low = self.pruned.height // PAGE_ROWS
-            high = math.ceil(last_missing / PAGE_ROWS)
-            while low < high:
-                middle = (low + high + 1) // 2
-                if await self._verified_rows(store, middle * PAGE_ROWS):
-                    low = middle
-                else:
-                    high = middle - 1
-            if (height := min(low * PAGE_ROWS, last_missing)) > self.pruned.height:
+            pages = await count_pages(
+                partial(self._is_verified, store),
+                at_least=self.pruned.height // PAGE_ROWS,
+                at_most=math.ceil(last_missing / PAGE_ROWS),
+            )
+            if (height := min(pages * PAGE_ROWS, last_missing)) > self.pruned.height:
+                self._sampled_spec = None
                 await self.ledger.retention.mark_archived(height)
         # A node without blocks may yet start from a snapshot, and must then check again before it backfills.
         self._has_checked = self.ledger.first_height > 1
+
+    async def _is_verified(self, store: ObjectStore, height: int) -> bool:
+        """Return whether a node has marked the page of this height as verified."""
+        if await HashIndex(store, self.ledger.genesis_hash).has(Table((height - 1) // PAGE_ROWS)):
+            return True
+        return bool(await VerifiedPages(ledger=self.ledger, store=store).rows(height))
+
+    async def _needs_samples(self, store: ObjectStore, spec: ObjectStoreSpec) -> bool:
+        """Return whether to read some pruned blocks now, because it is time or because something may be wrong."""
+        last = self.pruned.height
+        is_due = not writes_segments(self.ledger) or time.monotonic() >= self._next_sample_at
+        is_suspect = not self.is_intact or self.pruned.is_damaged or self.bucket.height < last
+        return is_due or is_suspect or spec != self._sampled_spec or not (last and await self._is_verified(store, last))
 
     async def _check_pruned(self, store: ObjectStore) -> None:
         """Spot-check the pruned blocks, and raise BucketUnavailable if the bucket was emptied, replaced or damaged."""
@@ -212,6 +220,7 @@ class Pruner:
         for height in [height for height in self.pruned.damage if height > last]:
             del self.pruned.damage[height]  # the node has fetched this block again
         if not last:
+            self.pruned.damaged_table = None
             return
         sample = random.randint(1, last)  # noqa: S311 - not used for security
         # If the uploader has found a gap in the index, the page at its height is the one to repair.
@@ -222,127 +231,46 @@ class Pruner:
             bundle = await self.pruned.check(source, height)
             successor = await asyncio.to_thread(self.ledger.block, height + 1)
             if successor is not None and successor.prev_block_hash != block_hash_of(bundle.block):
-                raise _divergent_history_error(height)
+                raise divergent_history_error(height)
+        if (table := self.pruned.damaged_table) is not None:
+            await self._ensure_table(store, table)
+            self.pruned.damaged_table = None
 
     async def _repair_index(self, store: ObjectStore, height: int) -> None:
-        """Repair the page of the bucket's block index that lists a pruned block, if it is incomplete or corrupt.
-
-        The page is restored from the copy under ``verified/``, which was written before its blocks were pruned. Raises
-        BucketUnavailable if that copy is missing.
-        """
-        verified = await self._verified_rows(store, height)
-        if not verified:
+        """Repair the index page or the table of a pruned block. Raises BucketUnavailable if that is impossible."""
+        pages = VerifiedPages(ledger=self.ledger, store=store)
+        if await pages.repair_index(height, is_damaged=height in self.pruned.damage):
+            return
+        if not writes_segments(self.ledger):
             name = verified_page_name(self.ledger.genesis_hash, height)
             message = (
                 f"blocks 1 to {self.pruned.height} are pruned, but the bucket does not have them ({name} is missing)"
             )
             raise BucketUnavailable(message, field=FIELD, remedy=RESTORE_OBJECTS)
-        name = page_name(self.ledger.genesis_hash, height)
-        listed = await _read_rows(store, name)
-        # Nodes may list different certificates for a block. We replace a full page only if it has failed a read.
-        if listed != verified and (len(listed) < PAGE_ROWS or height in self.pruned.damage):
-            log.warning("restoring the block index %s from its verified copy", name)
-            await _ensure_object(store, name, encode_page(verified))
+        await self._ensure_table(store, Table((height - 1) // PAGE_ROWS))
 
-    async def _verified_rows(self, store: ObjectStore, height: int) -> Sequence[Row]:
-        """Return the rows of the index page that lists ``height``, from the copy that was saved before pruning.
+    async def _ensure_table(self, store: ObjectStore, table: Table) -> None:
+        index = HashIndex(store, self.ledger.genesis_hash)
+        await index.ensure(table, self.pruned.pages, read_page=partial(self._read_page, store))
 
-        The result is empty if the bucket has no complete copy of that page under ``verified/``.
-        """
-        rows = await _read_rows(store, verified_page_name(self.ledger.genesis_hash, height))
-        return rows if len(rows) == PAGE_ROWS else ()
+    async def _read_page(self, store: ObjectStore, page: int) -> dict[str, int]:
+        """Verify all blocks of a page in the bucket, and return the heights of their blobs by content id."""
+        source, heights = BucketSource(store, self.ledger.genesis_hash), dict[str, int]()
+        first, last = page * PAGE_ROWS + 1, (page + 1) * PAGE_ROWS
+        # A node that has started from a snapshot may have the end of a page that another node has pruned.
+        first_local = min(max(first, self.ledger.first_height), last + 1)
+        for height in range(first, first_local):
+            heights |= dict.fromkeys(blob_ids_of(await self.pruned.check(source, height)), height)
+        return heights | await verify_segments(self.ledger, store, heights=range(first_local, last + 1))
 
     # Blocks that are about to be pruned
 
     async def _verify_page(self, store: ObjectStore, first: int) -> None:
-        """Ensure that the bucket has every local block of the index page that starts at height ``first``.
-
-        Missing or corrupt objects are uploaded again. Finally, this writes the page and its verified copy.
-        """
-        genesis_hash = self.ledger.genesis_hash
-        verified = await self._verified_rows(store, first)
-        listed = verified or await _read_rows(store, page_name(genesis_hash, first))
-        # A node that started at a snapshot in the middle of the page relies on another node for the earlier rows.
-        rows = list(verified[: self.ledger.first_height - first])
-        if first + len(rows) != self.ledger.first_height:
-            raise BucketUnavailable(
-                f"the verified index page for height {first} is missing from the bucket",
-                field=FIELD,
-                remedy=RESTORE_OBJECTS,
-            )
-        listed_by_height = dict(enumerate(listed, first))
-        while len(rows) < PAGE_ROWS:
-            heights = range(first + len(rows), first + min(len(rows) + CONCURRENT_BLOCKS, PAGE_ROWS))
-            checks = (self._verify_block(store, height, listed_by_height.get(height)) for height in heights)
-            for result in await asyncio.gather(*checks, return_exceptions=True):
-                if isinstance(result, BaseException):
-                    raise result
-                rows.append(result)
-        for name in (page_name(genesis_hash, first), verified_page_name(genesis_hash, first)):
-            await _ensure_object(store, name, encode_page(rows))
-
-    async def _verify_block(self, store: ObjectStore, height: int, listed: Row | None) -> Row:
-        """Make sure that the bucket has all blobs of a block, and return the index row that refers to them."""
-        row, block, blobs = await asyncio.to_thread(self._read_local, height)
-        if listed is not None and listed.block != row.block:
-            raise _divergent_history_error(height)
-        if listed is not None and listed != row and await self._is_valid_certificate(store, listed, block):
-            # Another node has uploaded this block with the votes that it had collected.
-            del blobs[row.certificate]
-            row = listed
-        checks = [(blob_name(blob_id), data) for blob_id, data in blobs.items()]
-        for start in range(0, len(checks), MAX_PARALLEL_DOWNLOADS):
-            group = checks[start : start + MAX_PARALLEL_DOWNLOADS]
-            await asyncio.gather(*(_ensure_object(store, name, data) for name, data in group))
-        return row
-
-    def _read_local(self, height: int) -> tuple[Row, WorldBlock, dict[str, bytes]]:
-        """Return a local block's index row, the block, and all of its blobs that pruning deletes, by content id.
-
-        Snapshots are left out, because a replay can recompute them.
-        """
-        row = Row(*self.ledger.ids_at(height))
-        block = decode(WorldBlock, self.ledger.blob(row.block))
-        blob_ids = [row.block, row.certificate, block.action_root, *(link.blob_hash for link in result_refs(block))]
-        return row, block, {blob_id: self.ledger.blob(blob_id) for blob_id in blob_ids}
-
-    async def _is_valid_certificate(self, store: ObjectStore, row: Row, block: WorldBlock) -> bool:
-        try:
-            data = await BucketSource(store, self.ledger.genesis_hash).blob(row.certificate, limit=DEFAULT_LIMIT)
-            certificate = decode(CommitCertificate, data)
-            await asyncio.to_thread(check_committed, block, certificate, self.ledger.directory_at(block.height))
-        except AgentWorldError as error:
-            log.warning("replacing the certificate of block %d in the bucket: %s", block.height, error)
-            return False
-        return True
-
-
-async def _read_rows(store: ObjectStore, name: str) -> list[Row]:
-    """Return the rows of an index page; a missing or corrupt page has none."""
-    try:
-        return read_page(await store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
-    except (InvalidField, TooLarge) as error:
-        log.warning("ignoring a corrupt page of the block index: %s", error)
-        return []
-
-
-async def _ensure_object(store: ObjectStore, name: str, data: bytes) -> None:
-    """Make sure that the bucket's object ``name`` reads back as exactly ``data``, uploading it if necessary."""
-    if await _has_object(store, name, data):
-        return
-    await store.put(name, data)
-    if not await _has_object(store, name, data):
-        message = f"the bucket accepted the object {name} but does not return it intact"
-        raise BucketUnavailable(message, field=FIELD, remedy="check the object store")
-
-
-async def _has_object(store: ObjectStore, name: str, data: bytes) -> bool:
-    try:
-        return await store.get(name, limit=len(data)) == data
-    except TooLarge:
-        return False
-
-
-def _divergent_history_error(height: int) -> BucketUnavailable:
-    message = f"the bucket has a different block at height {height} than this node"
-    return BucketUnavailable(message, field=FIELD, remedy="point objectStore at the bucket of this copy of the world")
+        """Ensure that the bucket has the blocks of the page that starts at ``first``, and mark it as verified."""
+        pages = VerifiedPages(ledger=self.ledger, store=store)
+        if not writes_segments(self.ledger) or await pages.rows(first):
+            await pages.verify(first)
+            return
+        index, page = HashIndex(store, self.ledger.genesis_hash), first // PAGE_ROWS
+        await index.merge(page, partial(self._read_page, store))
+        await index.add_page(page, await self._read_page(store, page))

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Generic, TypeVar
 
-from agentworld_client.bucket.object_store import Secrets, open_store, secrets_from_directory
+from agentworld_client.bucket.object_store import (
+    ObjectStore,
+    Secrets,
+    explained_errors,
+    open_store,
+    secrets_from_directory,
+)
 from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_client.util.ca_bundle import read_ca_bundle
-from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES, PIECE_BYTES
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_RESPONSE_DATA_BYTES, PIECE_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound, TooLarge
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
@@ -23,41 +30,76 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 RETRY_SECONDS = 30.0
+REUSE_SECONDS = 60.0
+
+FIELD = "spec.storage.objectStore"
+RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStore back at the bucket that has them"
 
 BlobResult = bytes | NotFound | HashMismatch | TooLarge
 
 
-async def download_blobs(source: BucketSource, blob_ids: Sequence[str]) -> AsyncIterator[dict[str, BlobResult]]:
+async def download_blob(
+    source: BucketSource, blob_id: str, *, height: int | None, limit: int = MAX_BLOB_BYTES
+) -> BlobResult:
+    """Return the content of a blob, or the error if the bucket does not have it intact."""
+    try:
+        return await source.blob(blob_id, limit=limit, height=height)
+    except (NotFound, HashMismatch, TooLarge) as error:
+        return error
+
+
+async def download_blobs(
+    source: BucketSource, blob_ids: Sequence[str], *, heights: Mapping[str, int]
+) -> AsyncIterator[dict[str, BlobResult]]:
     """Download blobs in small groups, and yield each group: the content or the error of each blob, by content id.
 
     The blobs of a group are downloaded concurrently. To bound the memory, a large blob is a group of its own.
+    A blob inside a block segment is found only if ``heights`` has its block, or if the source has just read that.
     """
-
-    async def outcome(download: Awaitable[bytes]) -> BlobResult:
-        try:
-            return await download
-        except (NotFound, HashMismatch, TooLarge) as error:
-            return error
-
     for start in range(0, len(blob_ids), MAX_PARALLEL_DOWNLOADS):
         ids = blob_ids[start : start + MAX_PARALLEL_DOWNLOADS]
         group = dict[str, BlobResult]()
         if len(ids) > 1:
-            results = await asyncio.gather(*(outcome(source.blob(blob_id, limit=PIECE_BYTES)) for blob_id in ids))
+            results = await asyncio.gather(
+                *(download_blob(source, item, height=heights.get(item), limit=PIECE_BYTES) for item in ids)
+            )
             group = {
                 item: result for item, result in zip(ids, results, strict=True) if not isinstance(result, TooLarge)
             }
             yield group
         for blob_id in ids:
             if blob_id not in group:
-                yield {blob_id: await outcome(source.blob(blob_id))}
+                yield {blob_id: await download_blob(source, blob_id, height=heights.get(blob_id))}
+
+
+class Reused(Generic[T]):
+    """Keeps a reader of a bucket for a minute, so that consecutive requests share its connections and its cache.
+
+    The time limit frees the memory, and keeps the cache from hiding that the bucket has lost an object.
+    """
+
+    def __init__(self) -> None:
+        self._entry: tuple[object, T, asyncio.TimerHandle] | None = None
+
+    def get(self, settings: object, create: Callable[[], T]) -> T:
+        """Return the kept reader if it was created for the same settings, or else a new one."""
+        if self._entry is None or self._entry[0] != settings:
+            self.forget()
+            self._entry = settings, create(), asyncio.get_running_loop().call_later(REUSE_SECONDS, self.forget)
+        return self._entry[1]
+
+    def forget(self) -> None:
+        """Drop the kept reader."""
+        if self._entry is not None:
+            self._entry[2].cancel()
+        self._entry = None
 
 
 @dataclass(eq=False, kw_only=True)
 class BucketReader:
     """Reads from the world's bucket. After an error, it records the problem and suspends reads for 30 seconds."""
 
-    field = "spec.storage.objectStore"
+    field = FIELD
     """The field of the World manifest that configures this bucket, for error messages."""
 
     ledger: Ledger
@@ -65,6 +107,7 @@ class BucketReader:
     problem: str = ""
     """The last error of the bucket, with its remedy. Empty while the bucket works."""
     _retry_at: float = 0.0
+    _source: Reused[BucketSource] = dataclasses.field(default_factory=Reused)
 
     def configured_source(self) -> RestoreSpec:
         """Return the bucket to read from, as configured in the World manifest.
@@ -95,15 +138,22 @@ class BucketReader:
         """Whether reads are suspended because the bucket has failed recently."""
         return bool(self.problem) and asyncio.get_running_loop().time() < self._retry_at
 
-    async def read(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
+    def connect(self, spec: ObjectStoreSpec) -> ObjectStore:
+        """Return a store for reading from a bucket. Use it within ``explained_errors``."""
+        world_id = self.ledger.genesis.world_id
+        with open_store(spec, self.secrets, world_id, field=self.field, ca_bundle=self.ca_bundle) as store:
+            return store
+
+    async def read(self, blob_ids: Sequence[str], heights: Mapping[str, int] | None = None) -> dict[str, bytes]:
         """Download the requested blobs that the bucket has, and return them by content id.
 
         The download stops once it has reached 4 MiB. The result is empty if there is no bucket or reads are suspended.
+        ``heights`` has the heights of the blobs' blocks, where they are known.
         """
         blobs = dict[str, bytes]()
 
         async def download(source: BucketSource) -> bool:
-            async for group in download_blobs(source, blob_ids):
+            async for group in download_blobs(source, blob_ids, heights=heights or {}):
                 blobs.update((blob_id, result) for blob_id, result in group.items() if isinstance(result, bytes))
                 for result in group.values():
                     if isinstance(result, HashMismatch | TooLarge):
@@ -116,7 +166,7 @@ class BucketReader:
         return blobs
 
     async def request(self, operation: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Open the bucket, run ``operation`` on it, and return its result.
+        """Run ``operation`` on the bucket, and return its result.
 
         Returns None if there is no bucket, if reads are suspended, or if the operation fails. The error is then
         recorded in ``problem``; it is raised only if this node's ledger has failed.
@@ -124,13 +174,14 @@ class BucketReader:
         spec = self.spec()
         if spec is None or self.is_suspended:
             return None
+        up_to = self.configured_source().height
         try:
-            with open_store(
-                spec, self.secrets, self.ledger.genesis.world_id, field=self.field, ca_bundle=self.ca_bundle
-            ) as store:
-                result = await operation(
-                    BucketSource(store, self.ledger.genesis_hash, up_to=self.configured_source().height)
-                )
+            source = self._source.get(
+                (spec, self.ca_bundle, up_to),
+                lambda: BucketSource(self.connect(spec), self.ledger.genesis_hash, up_to=up_to),
+            )
+            with explained_errors(spec, field=self.field):
+                result = await operation(source)
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
@@ -144,6 +195,7 @@ class BucketReader:
         if str(error) != self.problem:
             log.warning("%s", error)
         self.problem = str(error)
+        self._source.forget()
         self._retry_at = asyncio.get_running_loop().time() + RETRY_SECONDS
 
 

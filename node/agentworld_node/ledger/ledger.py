@@ -39,7 +39,7 @@ from agentworld_core.errors import (
     StateMismatch,
     Unsupported,
 )
-from agentworld_core.ledger.block import Execution
+from agentworld_core.ledger.block import Execution, block_hash_of
 from agentworld_core.ledger.chain import ChainLinks, ChainState, with_rekey, without_state
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
@@ -784,6 +784,22 @@ class Ledger:
             self.chain = self._with_scheduled_rekey(chain if self.executes else without_state(chain))
         self._notify_commit(bundle)
         return True
+
+    async def rewrite(self, bundle: BlockBundle) -> None:
+        """Store a damaged block again, possibly with another certificate. Do nothing if it is not in the ledger.
+
+        The caller has verified the bundle, and has stored its execution results.
+        """
+
+        def write() -> None:
+            row = self._row_at(bundle.block.height)
+            if row is not None and row.block_hash == block_hash_of(bundle.block):
+                with self._world.transaction():
+                    self._world.delete([row.certificate_hash])
+                    put_bundle(self._world, bundle)
+
+        async with self._history_lock:
+            await self.persistence.write(write)
 
     async def add_history(self, bundles: Sequence[BlockBundle]) -> None:
         """Backfill verified blocks, in ascending order, that end right before this node's first block.

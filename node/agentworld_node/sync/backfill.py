@@ -53,7 +53,7 @@ from agentworld_core.messages import (
 )
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.uploader import BucketUploader
-from agentworld_node.ledger.blocks import decode_receipts, result_refs
+from agentworld_node.ledger.blocks import decode_receipts
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.storage.errors import BucketUnavailable
@@ -244,7 +244,9 @@ class HistoryFetcher:
         """
         count = min(limit, self.ledger.first_height - start)
         if self.pruned is None or start > self.pruned.height:
-            return await self._fetch_blocks_from_peers(start, count)
+            bundles = await self._fetch_blocks_from_peers(start, count)
+            self.content.expect_results(bundle.block for bundle in bundles)
+            return bundles
         try:
             return await self.pruned.blocks(start, limit=count)
         except BucketUnavailable as error:
@@ -404,7 +406,7 @@ class HistoryFetcher:
             bundles += await self._fetch_blocks(start + len(bundles), end - start - len(bundles))
             responses += 1
         await asyncio.to_thread(self._verify_hash_chain, bundles)
-        links = [link.blob_hash for bundle in bundles for link in result_refs(bundle.block)]
+        links = self.content.expect_results(bundle.block for bundle in bundles)
         await self.content.store(links, self.ledger)
         await self.ledger.add_history(bundles)
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from agentworld_core.backoff import Backoff
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
+from agentworld_node.backup.block_repair import BlockRepairer
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.blobs import BlobExchange
 
@@ -35,6 +36,7 @@ class BlobRepairer:
 
     ledger: Ledger
     content: BlobExchange
+    blocks: BlockRepairer | None = None
     is_intact: bool = False
     """Whether the last scrub ended with all blobs present and readable. False until the first scrub has finished."""
 
@@ -65,20 +67,23 @@ class BlobRepairer:
         while True:
             await self._has_work.wait()
             self._has_work.clear()
-            if await self._repair(list(self._damaged)):
+            if await self._repair(list(self._damaged), range(self.ledger.first_height, self.ledger.height + 1)):
                 backoff.reset()
             else:
                 await asyncio.sleep(backoff.delay)
                 backoff.increase()
 
-    async def _repair(self, damaged: Sequence[str]) -> bool:
-        """Fetch the damaged blobs again, and return whether all were repaired. The others are queued for a retry."""
+    async def _repair(self, damaged: Sequence[str], heights: range) -> bool:
+        """Fetch damaged blobs of these heights, and return whether all were repaired. The others are queued again."""
         unrepaired: list[str] = []
         try:
             await self.content.store(damaged, self.ledger)
         except AgentWorldError as error:
             unrepaired = await asyncio.to_thread(self.ledger.missing_or_corrupt, damaged)
-            log.warning("failed to fetch %d damaged blobs, will retry: %s", len(unrepaired), error)
+            if self.blocks is not None:
+                unrepaired = await self.blocks.repair(unrepaired, heights)
+            if unrepaired:
+                log.warning("failed to fetch %d damaged blobs, will retry: %s", len(unrepaired), error)
         if len(unrepaired) < len(damaged):
             log.info("repaired %d damaged blobs", len(damaged) - len(unrepaired))
         for content_hash in damaged:
@@ -110,7 +115,7 @@ class BlobRepairer:
             unreadable_ids = await asyncio.to_thread(self.ledger.unreadable, heights)
             if not unreadable_ids:
                 await asyncio.sleep(SCRUB_SLEEP_FACTOR * (clock() - started_at))
-            while unreadable_ids and await self._repair(unreadable_ids):
+            while unreadable_ids and await self._repair(unreadable_ids, heights):
                 # A repaired snapshot manifest refers to further blobs, which we could not check without it.
                 unreadable_ids = await asyncio.to_thread(self.ledger.unreadable, heights)
             if unreadable_ids:

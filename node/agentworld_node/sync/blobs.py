@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from agentworld_core.blob_protocol import (
     MAX_BLOB_REQUEST_BYTES,
@@ -26,11 +26,14 @@ from agentworld_core.blob_protocol import (
     build_contents,
     check_contents,
 )
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
+from agentworld_core.messages import WorldBlock
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 
@@ -44,6 +47,7 @@ PIECES_PER_REQUEST = MAX_RESPONSE_DATA_BYTES // PIECE_BYTES
 # The limit on responses that are built concurrently. Each reads whole blobs, which can be up to 64 MiB in size.
 MAX_CONCURRENT_READS = 4
 PIECE_CACHE_SECONDS = 10.0
+MAX_EXPECTED_RESULTS = 8192
 
 
 @dataclass(eq=False, kw_only=True)
@@ -51,13 +55,14 @@ class BlobExchange:
     """Serves this node's blobs to peers, and fetches blobs from peers or the bucket.
 
     ``read`` returns this node's own blobs for the given content ids, with None for each missing blob. ``read_bucket``
-    is the fallback for a fetch: it returns some of the requested blobs from the world's bucket, by content id.
+    is the fallback for a fetch: it returns some of the requested blobs from the world's bucket, by content id. It
+    also gets the heights that ``expect_results`` has noted.
     """
 
     world_id: str
     requester: PeerRequester
     read: Callable[[Sequence[str]], Iterable[bytes | None]] = lambda ids: [None] * len(ids)
-    read_bucket: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
+    read_bucket: Callable[[Sequence[str], Mapping[str, int]], Awaitable[dict[str, bytes]]] | None = None
     read_pruned: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
     """Reads blobs for a peer from the bucket, if this node has pruned them from its disk. It may return only some."""
     read_proposal_batch: Callable[[str], bytes | None] = lambda _content_id: None
@@ -69,12 +74,19 @@ class BlobExchange:
         self._piece_cache_lock = asyncio.Lock()
         self._read_slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._piece_cache_timer: asyncio.TimerHandle | None = None
+        self._heights: BoundedDict[str, int] = BoundedDict(max_size=MAX_EXPECTED_RESULTS)
 
     def start(self) -> None:
         """Start answering the blob requests of peers."""
         self.requester.network.serve(GET_CONTENT, self._serve)
 
     # Fetching
+
+    def expect_results(self, blocks: Iterable[WorldBlock]) -> list[str]:
+        """Return the ids of these blocks' events and receipts, and note their heights, by which a bucket finds them."""
+        heights = {link.blob_hash: link.height for block in blocks for link in result_refs(block)}
+        self._heights.set_all(heights.items())
+        return list(heights)
 
     async def fetch(self, content_ids: Iterable[str], *, whole: str | None = None) -> dict[str, bytes]:
         """Fetch blobs into memory without storing them, and return them by content id.
@@ -196,7 +208,7 @@ class BlobExchange:
         except AgentWorldError as error:
             if request.whole is not None:
                 raise  # the bucket stores only complete blobs, not their pieces
-            blobs = await self.read_bucket(request.ids) if self.read_bucket else {}
+            blobs = await self.read_bucket(request.ids, self._heights) if self.read_bucket else {}
             if not blobs and not isinstance(error, NotFound):
                 raise
             return blobs

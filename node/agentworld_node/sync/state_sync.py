@@ -35,7 +35,6 @@ from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
 from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
 from agentworld_node.storage.errors import BucketUnavailable
@@ -273,7 +272,7 @@ class StateSync:
         """
         try:
             blocks = await asyncio.to_thread(self._certified_blocks, bundles)
-            await self.content.store([link.blob_hash for block in blocks for link in result_refs(block)], self.ledger)
+            await self.content.store(self.content.expect_results(blocks), self.ledger)
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
@@ -313,7 +312,7 @@ class StateSync:
         """
         if bundle.batch.directory is not None:
             await self.ledger.store_blobs([encode(bundle.batch.directory)])
-        await self.content.store([link.blob_hash for link in result_refs(bundle.block)], self.ledger)
+        await self.content.store(self.content.expect_results([bundle.block]), self.ledger)
 
     async def _store_snapshot(self, block: WorldBlock) -> None:
         """Fetch and store the missing parts of a block's snapshot, if the block has one."""

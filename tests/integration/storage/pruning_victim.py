@@ -1,4 +1,4 @@
-"""A process that prunes a data directory and kills itself: ``pruning_victim.py OPERATION FOLDER``.
+"""A process that prunes a data directory and kills itself: ``pruning_victim.py OPERATION FOLDER LAYOUT``.
 
 FOLDER contains the data directory ``data`` and the directory ``bucket``. Commits to the disk and writes to the bucket
 count as operations; see ``victim.py``. A process that survives prints the number of operations.
@@ -15,7 +15,7 @@ from obstore.store import LocalStore
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.world_spec import StorageSpec
-from agentworld_node.backup import index
+from agentworld_node.backup import index, segment_writer
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.pruning import Pruner
 from agentworld_node.backup.uploader import BucketUploader
@@ -28,9 +28,11 @@ from tests.unit.node.maintenance.data_dirs import long_chain
 from tests.unit.node.material import settings_of
 
 
-def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> Pruner:
-    """Return a pruner whose bucket is a directory."""
+def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch, layout: str) -> Pruner:
+    """Return a pruner whose bucket is a directory. ``layout`` is ``segments`` or ``objects``."""
     use_small_pages(monkeypatch)
+    if layout == "objects":
+        monkeypatch.setattr(segment_writer, "SEGMENTS_VERSION", sys.maxsize)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: LocalStore(folder / "bucket", mkdir=True))
     monkeypatch.setattr("agentworld_node.backup.uploader.READ_BACK_DELAY_SECONDS", 0.0)
     monkeypatch.setattr(index, "READ_BACK_DELAY_SECONDS", 0.0)
@@ -39,9 +41,9 @@ def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch)
     return Pruner(ledger=ledger, bucket=bucket, pruned=PrunedHistory(ledger=ledger, bucket=bucket))
 
 
-async def prune(folder: Path, operation: int) -> None:
+async def prune(folder: Path, operation: int, layout: str) -> None:
     ledger, monkeypatch = Ledger.open(folder / "data", long_chain().genesis), pytest.MonkeyPatch()
-    pruner = create_pruner(folder, ledger, monkeypatch)
+    pruner = create_pruner(folder, ledger, monkeypatch, layout)
     await pruner.bucket.finish(seconds=60)
     countdown = Countdown(operation)
     monkeypatch.setattr(FileSystem, "commit", countdown.wrapped(FileSystem.commit))
@@ -52,4 +54,4 @@ async def prune(folder: Path, operation: int) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(prune(Path(sys.argv[2]), int(sys.argv[1])))
+    asyncio.run(prune(Path(sys.argv[2]), int(sys.argv[1]), sys.argv[3]))

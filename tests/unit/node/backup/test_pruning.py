@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import json
 import shutil
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -15,15 +16,17 @@ from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.bucket import layout, source
+from agentworld_client.bucket import layout, segment_reader, source
 from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.world.actions import sign_action
-from agentworld_node.backup import index, pruned_history, pruning, uploader
+from agentworld_node.backup import index, pruned_history, pruning, schedule, segment_index, uploader, verified_pages
+from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync import bucket_fallback
@@ -32,8 +35,9 @@ from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.api.routes import ROUTES, ask_over
 from tests.unit.node.api.test_rate_limits import several
 from tests.unit.node.backup.test_uploader import SPEC, write_key
-from tests.unit.node.material import agent, registrations
-from tests.unit.node.running import MemoryWorld, RunningNode, get
+from tests.unit.node.conftest import ALONE
+from tests.unit.node.material import Material, agent, registrations
+from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.storage.damage import lose_blob
 from tests.waiting import eventually
 
@@ -41,10 +45,14 @@ pytestmark = pytest.mark.real_time
 
 PAGE = 4
 OTHER_SPEC = dataclasses.replace(SPEC, prefix="other")
+# The protocol versions that store an object per blob, and block segments.
+OBJECTS, SEGMENTS = 5, 6
+only_objects = pytest.mark.parametrize("alone", [OBJECTS], indirect=True)
+both_layouts = pytest.mark.parametrize("alone", [OBJECTS, SEGMENTS], indirect=True)
 
 
 def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (layout, source, index, uploader, pruning):
+    for module in (layout, source, segment_reader, index, segment_index, pruning, pruned_history, verified_pages):
         monkeypatch.setattr(module, "PAGE_ROWS", PAGE)
 
 
@@ -100,6 +108,29 @@ class PruningWorld:
     def segment_name(self, height: int) -> str:
         return blob_name(self.bundles[height - 1].block.segments[0].content_hash)
 
+    def object_of(self, height: int) -> str:
+        """Return the name of the object that has a block's header."""
+        genesis_hash = self.validator.node.ledger.genesis_hash
+        names = layout.parse_segment_names({name: len(data) for name, data in self.objects().items()})
+        paths = (name.path(genesis_hash) for name in names if name.first <= height <= name.last)
+        return next(paths, blob_name(block_hash_of(self.bundles[height - 1].block)))
+
+    def forget_reads(self) -> None:
+        """Empty the caches of the pruned history, as a restart does."""
+        for running in self.world.nodes.values():
+            running.node.pruned._readers.forget()
+            running.node.pruned._expected_blobs.clear()
+
+    async def assert_serves_by_hash(self, running: RunningNode, *heights: int) -> None:
+        async with running.client() as client:
+            for block in (self.bundles[height - 1].block for height in heights):
+                for blob_id in (block.action_root, *(ref.blob_hash for ref in result_refs(block))):
+                    self.forget_reads()
+                    assert await client.blob(blob_id)
+                self.forget_reads()
+                assert (await client.block(block_hash_of(block))).block == block
+        assert (await get(running.url, f"/v1/blobs/{'ab' * 32}"))[0] == 404
+
     async def assert_serves_history(self, running: RunningNode) -> None:
         async with running.client() as client:
             for bundle in self.bundles:
@@ -109,13 +140,21 @@ class PruningWorld:
         assert (status, text.count("event: block")) == (200, len(self.bundles))
 
 
+@pytest.fixture(params=[SEGMENTS, pytest.param(OBJECTS, marks=pytest.mark.long)])
+async def alone(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[MemoryWorld]:
+    parameters = dataclasses.replace(ALONE, rules=request.param)
+    material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=parameters)
+    async with memory_world(material, start=False) as world:
+        yield world
+
+
 @pytest.fixture
 def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     store, other = MemoryStore(), MemoryStore()
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, prefix, **__: other if "other" in prefix else store)
     use_small_pages(monkeypatch)
     for module, names in (
-        (uploader, ("MAX_POLL_SECONDS", "RETRY_SECONDS")),
+        (uploader, ("MAX_POLL_SECONDS", "GAP_SCAN_SECONDS", "RETRY_SECONDS")),
         (index, ("READ_BACK_DELAY_SECONDS",)),
         (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
         (pruned_history, ("OUTAGE_SECONDS",)),
@@ -123,6 +162,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.05)
+    monkeypatch.setattr(schedule.Backlog, "due_at", lambda *_, **__: 0.0)
     initialize = HistoryFetcher.__post_init__
 
     def retry_soon(history: HistoryFetcher) -> None:
@@ -138,9 +178,11 @@ async def unpruned(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> Pr
     """Return a world with ten uploaded blocks and pruning disabled."""
     write_key(tmp_path)
     world = PruningWorld(alone, store)
-    world.configure(prune=False)
+    world.configure(None)
     await world.start("v0")
     await world.grow(10)
+    world.configure(prune=False)  # only now, so that each page is one segment
+    await eventually(lambda: world.validator.node.bucket.is_complete, what="the first scan")
     await world.uploaded()
     return world
 
@@ -157,7 +199,7 @@ async def test_nothing_is_pruned_unless_pruning_is_enabled(unpruned: PruningWorl
     node = unpruned.validator.node
     await node.pruner._run_once()
     assert node.ledger.first_height == 1
-    assert not any("/verified/" in name for name in unpruned.objects())
+    assert not any("/verified/" in name or "/hashes/" in name for name in unpruned.objects())
 
 
 @pytest.mark.slow
@@ -165,16 +207,18 @@ async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None
     running = pruned.validator
     await pruned.assert_serves_history(running)
     assert (await get(running.url, "/v1/state?height=2"))[0] == 200
-    assert (await get(running.url, f"/v1/blobs/{'ab' * 32}"))[0] == 404
+    await pruned.assert_serves_by_hash(running, 2)
     assert running.node.ledger.first_height == 9
     assert "agentworld_pruned_height 8.0" in running.node.metrics.page()
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
     assert gateway.node.ledger.start_height == 9
+    await pruned.assert_serves_by_hash(gateway, 1, 5)
     await pruned.assert_serves_history(gateway)
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
 
@@ -187,7 +231,8 @@ async def test_a_gateway_may_prune_blocks_split_between_a_storage_node_and_the_b
     await pruned.world.height(10)
     await eventually(lambda: gateway.node.ledger.first_height <= 7, what="the gateway has its recent blocks")
     assert await gateway.node.history.is_stored_elsewhere(7, 9)
-    pruned.store.delete(blob_name(gateway.node.ledger.ids_at(7)[0]))
+    pruned.store.delete(pruned.object_of(7))
+    pruned.forget_reads()
     assert not await gateway.node.history.is_stored_elsewhere(7, 9)
 
 
@@ -209,6 +254,7 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
 
 
 @pytest.mark.slow
+@only_objects
 async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
     before = unpruned.objects()
     corrupt, missing = unpruned.segment_name(2), blob_name(unpruned.bundles[4].block.receipts_root)
@@ -225,6 +271,7 @@ async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: Pruni
 
 
 @pytest.mark.slow
+@only_objects
 async def test_nothing_is_pruned_if_the_bucket_drops_writes(
     unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -247,10 +294,10 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
 
     recovered = asyncio.Event()
 
-    async def hang(*args: Any, **kwargs: Any) -> bytes:
+    async def hang(*args: Any, **kwargs: Any) -> bytes | None:
         # The node's own pruning task may be in this call when the fault ends, so the call must not hang forever.
         await recovered.wait()
-        return await source.BucketSource.blob(*args, **kwargs)
+        return await ObjectStore.get(*args, **kwargs)
 
     with pytest.MonkeyPatch.context() as patch:
         if fault == "emptied":
@@ -260,13 +307,14 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
         elif fault == "hanging":
             patch.setattr(pruned_history, "READ_SECONDS", 0.1)
             patch.setattr(pruning, "CHECK_TIMEOUT_SECONDS", 0.1)
-            patch.setattr(source.BucketSource, "blob", hang)
+            patch.setattr(ObjectStore, "get", hang)
         else:
             pruned.configure(OTHER_SPEC if fault == "replaced" else None)
         await node.pruner._run_once()
         await pruned.grow(16)
         await node.pruner._run_once()
         assert node.ledger.first_height == 9
+        pruned.forget_reads()
         status, text = await get(gateway.url, "/v1/blocks/2")
         assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
         assert "spec.storage.objectStore" in text
@@ -284,6 +332,7 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
+@only_objects
 async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
     pruned: PruningWorld, part: str, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -312,6 +361,7 @@ async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
 
 
 @pytest.mark.slow
+@only_objects
 async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: PruningWorld) -> None:
     name = page_name(pruned.validator.node.ledger.genesis_hash, 5)
     page = pruned.objects()[name]
@@ -324,7 +374,7 @@ async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: Pruni
 async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     reading, release = list[str](), asyncio.Event()
 
-    async def blob(_source: object, blob_id: str) -> bytes:
+    async def blob(_source: object, blob_id: str, **_options: object) -> bytes:
         reading.append(blob_id)
         await release.wait()
         return b"data"
@@ -369,6 +419,7 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
     await pruned.grow(16)
     await pruned.pruned_through(12, name)
     await pruned.assert_serves_history(pruned.world.nodes[name])
+    await pruned.assert_serves_by_hash(pruned.world.nodes[name], 3)
 
 
 @pytest.mark.slow

@@ -18,11 +18,10 @@ from agentworld_client.bucket.source import BucketSource
 from agentworld_core.blob_protocol import PIECE_BYTES
 from agentworld_core.errors import NotFound
 from agentworld_core.hashing import content_id
-from agentworld_node.backup import uploader
+from agentworld_node.backup import blob_upload
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.reader import download_blobs
 from tests.unit.node.backup.test_object_store import spec
-from tests.unit.node.material import settings_of
 
 SPEC = spec("http://127.0.0.1:1")
 PART = bytes(100_000)
@@ -124,7 +123,7 @@ async def test_small_blobs_are_downloaded_together_and_a_large_one_alone() -> No
     small, large, missing = [bytes([number]) for number in range(6)], bytes(PIECE_BYTES + 1), "ab" * 32
     source = BucketSource(holding(*small, large, pause=1).bucket(), missing)
     ids = [content_id(large), missing, *map(content_id, small)]
-    first, second = [group async for group in download_blobs(source, ids)]
+    first, second = [group async for group in download_blobs(source, ids, heights={})]
     assert isinstance(first.pop(missing), NotFound)
     assert list(first.values()) == small
     assert second == {content_id(large): large}
@@ -133,10 +132,9 @@ async def test_small_blobs_are_downloaded_together_and_a_large_one_alone() -> No
 async def test_a_peer_that_gave_up_on_a_slow_read_gets_it_with_a_later_request() -> None:
     blob = PART * 5
     store = holding(blob, pause=4)
-    ledger: Any = SimpleNamespace(retention=SimpleNamespace(archived=256))
-    reader: Any = SimpleNamespace(spec=lambda: SPEC, ca_bundle="")
+    ledger: Any = SimpleNamespace(retention=SimpleNamespace(archived=256), genesis_hash="ab" * 32)
+    reader: Any = SimpleNamespace(spec=lambda: SPEC, ca_bundle="", connect=lambda _spec: store.bucket())
     history = PrunedHistory(ledger=ledger, bucket=reader)
-    history._source = (SPEC, ""), BucketSource(store.bucket(), "ab" * 32)
     for _ in range(2):
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(history.blobs([content_id(blob)]), 10)
@@ -145,12 +143,12 @@ async def test_a_peer_that_gave_up_on_a_slow_read_gets_it_with_a_later_request()
     assert store.downloads == 1
 
 
-@pytest.mark.parametrize(("size", "together"), [(1, 64), (uploader.SMALL_BLOB_BYTES + 1, 4)])
+@pytest.mark.parametrize(("size", "together"), [(1, 64), (blob_upload.SMALL_BLOB_BYTES + 1, 4)])
 async def test_many_small_blobs_and_few_large_ones_are_uploaded_together(size: int, together: int) -> None:
     store = SlowStore(pause=20, upload_seconds=20)
     ledger: Any = SimpleNamespace(blob=lambda _blob_id: bytes(size))
-    bucket = uploader.BucketUploader(ledger=ledger, settings=settings_of())
-    uploading = asyncio.create_task(bucket._upload_blobs(store.bucket(), [f"{number:064x}" for number in range(70)]))
+    blob_ids = [f"{number:064x}" for number in range(70)]
+    uploading = asyncio.create_task(blob_upload.upload_blobs(ledger, blob_ids, store.bucket().put_once))
     await asyncio.sleep(70)
     assert len(store.objects) == together
     await uploading
