@@ -195,6 +195,8 @@ def _find_names(code: CodeType) -> Iterator[str]:
 @functools.lru_cache(maxsize=1024)
 def _find_memo(function: ast.FunctionDef) -> str | None:
     """Return the name of the dict in which a function keeps its results by its arguments, if it has a usual form."""
+    if not isinstance(function.body[-1], ast.Return) or not any(isinstance(node, ast.If) for node in function.body):
+        return None  # a sweep repeats the slow comparison below for each parameter value
     nodes = list(ast.walk(function))
     parameters = [node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)]
     assigned = [node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
