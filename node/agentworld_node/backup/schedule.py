@@ -15,7 +15,8 @@ from agentworld_core.dataclass import dataclass
 
 MAX_ARRIVALS = 4096
 MAX_TAKEOVER_SECONDS = 5.0
-_CHECKED_TURNS = 0.2
+_CHECKED_TURNS = 0.1
+_SETTLED_STREAK = 3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,18 +31,21 @@ class Arrival:
 
 @dataclass(frozen=True, kw_only=True)
 class Turn:
-    """A node's role for the next segment. ``draw`` is a random number from 0 to 1."""
+    """A node's role for the next segment.
 
-    wrote_last: bool
+    ``streak`` is the number of times in a row that it has written. ``draw`` is a random number from 0 to 1.
+    """
+
+    streak: int
     draw: float
 
     @property
     def looks_first(self) -> bool:
         """Whether the node checks that no other one has written the blocks.
 
-        The last writer mostly saves that request. If it always did, two nodes that once wrote together would continue.
+        A settled writer mostly saves that request. If it always did, two nodes that write together would never notice.
         """
-        return not self.wrote_last or self.draw < _CHECKED_TURNS
+        return self.streak < _SETTLED_STREAK or self.draw < _CHECKED_TURNS
 
 
 class Backlog:
@@ -83,6 +87,7 @@ class Backlog:
                 ready_at = min(ready_at, item.at)
             if item.is_urgent:
                 urgent_at = min(urgent_at, item.at)
-        if turn.wrote_last:
-            return min(urgent_at, ready_at - jitter)
-        return min(urgent_at + jitter, ready_at + takeover * (0.2 + 0.8 * turn.draw))
+        if turn.streak == 0:
+            return min(urgent_at + jitter, ready_at + takeover * (0.4 + 0.6 * turn.draw))
+        # Several nodes may have taken over at once. A wide spread lets one of them finish before the others look.
+        return min(urgent_at, ready_at - (turn.draw * takeover if turn.streak == 1 else jitter))

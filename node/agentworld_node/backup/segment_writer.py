@@ -57,6 +57,7 @@ class SegmentWriter:
     _uploaded: BoundedDict[str, bool] = dataclasses.field(
         default_factory=lambda: BoundedDict(max_size=MAX_REMEMBERED_BLOBS)
     )
+    _last_written: int | None = None
 
     async def write(self, first: int, last: int, *, replace: bool = False) -> SegmentName:
         """Upload one segment from height ``first`` on. It ends before ``last`` if it is full or its page ends.
@@ -65,10 +66,25 @@ class SegmentWriter:
         is damaged on this node.
         """
         blocks, separate_ids = await asyncio.to_thread(self._pack, first, min(last, last_on_page(first)))
-        await self._upload_separately(separate_ids, replace=replace)
+        for blob_id in separate_ids if replace else ():
+            self._uploaded.pop(blob_id, None)
+        if separate_ids:
+            is_sure = replace or await asyncio.to_thread(self._knows_bucket, first)
+            await self._upload_separately(separate_ids, checks_first=not is_sure)
         name = SegmentName(first, blocks[-1].height, blocks[-1].block_id)
         await self.store.put(name.path(self.ledger.genesis_hash), await asyncio.to_thread(encode_segment, blocks))
+        self._last_written = name.last
         return name
+
+    def _knows_bucket(self, first: int) -> bool:
+        """Return whether a blob that this writer has not uploaded is most likely new, so that asking is a waste."""
+        if self._last_written != first - 1 or len(self._uploaded) >= MAX_REMEMBERED_BLOBS:
+            return False
+        snapshot_height = first - 1 - (first - 1) % self.ledger.genesis.parameters.snapshot_interval
+        if snapshot_height == 0:
+            return True
+        block = self.ledger.block(snapshot_height)
+        return block is not None and block.snapshot_ref in self._uploaded
 
     async def fill_page(self, height: int, *, through: int) -> None:
         """Upload the local blocks up to ``through`` that are on the page of ``height``, but in no segment."""
@@ -124,12 +140,12 @@ class SegmentWriter:
         separate_ids = [blob_id for blob_id in self.ledger.blobs_at(height) if blob_id not in blobs]
         return PackedBlock(height, block_id, certificate_id, header.prev_block_hash, blobs), separate_ids, size
 
-    async def _upload_separately(self, blob_ids: Sequence[str], *, replace: bool = False) -> None:
-        put = self.store.put if replace else self.store.put_once
+    async def _upload_separately(self, blob_ids: Sequence[str], *, checks_first: bool = True) -> None:
+        put = self.store.put_once if checks_first else self.store.put
 
         async def upload(blob_id: str, blob: bytes) -> None:
             await put(compressed_blob_name(self.ledger.genesis_hash, blob_id), await asyncio.to_thread(compress, blob))
             self._uploaded[blob_id] = True
 
-        new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if replace or blob_id not in self._uploaded]
+        new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if blob_id not in self._uploaded]
         await upload_blobs(self.ledger, new_ids, upload)

@@ -77,7 +77,7 @@ class BucketUploader(BucketReader):
     def __post_init__(self) -> None:
         self._started_ms = unix_ms()
         self._backlog = Backlog(time.monotonic())
-        self._turn = _draw_turn(wrote_last=False)
+        self._turn = _draw_turn(streak=0)
         # The ledger's height and the time at the last connection or change of keys.
         # The blocks up to that height are due at once.
         self._urgent = (0, math.inf)
@@ -240,7 +240,7 @@ class BucketUploader(BucketReader):
             index = await self._choose_index(store)
             if isinstance(index, SegmentIndex):
                 # If all nodes shut down together, the last writer goes first.
-                delays = [0.0 if self._turn.wrote_last else self._turn.draw * READ_BACK_DELAY_SECONDS]
+                delays = [0.0 if self._turn.streak else self._turn.draw * READ_BACK_DELAY_SECONDS]
                 if self._has_loss and self._listed[0] == spec:
                     index.first_missing = self.height + 1
             else:
@@ -347,11 +347,11 @@ class BucketUploader(BucketReader):
         if isinstance(index, SegmentIndex) and is_due() and self._turn.looks_first:
             await index.refresh()
             if index.height > height:
-                self._turn = _draw_turn(wrote_last=False)
+                self._turn = _draw_turn(streak=0)
         if is_due():
-            is_writer = index.height >= index.tip
+            streak = self._turn.streak + 1 if index.height >= index.tip else 0
             await index.upload_through(newest)
-            self._turn = _draw_turn(wrote_last=is_writer)
+            self._turn = _draw_turn(streak=streak)
         self._report(index, spec)
         if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem):
             self.complete_ms = unix_ms() - round(self.lag_seconds * 1000)
@@ -364,5 +364,5 @@ class BucketUploader(BucketReader):
         self._backlog.confirm(index.height)
 
 
-def _draw_turn(*, wrote_last: bool) -> Turn:
-    return Turn(wrote_last=wrote_last, draw=random.random())  # noqa: S311 - not used for security
+def _draw_turn(*, streak: int) -> Turn:
+    return Turn(streak=streak, draw=random.random())  # noqa: S311 - not used for security

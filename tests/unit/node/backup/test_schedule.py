@@ -7,7 +7,7 @@ import pytest
 from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES
 from agentworld_node.backup.schedule import MAX_ARRIVALS, Arrival, Backlog, Turn
 
-WRITER = Turn(wrote_last=True, draw=0)
+WRITER = Turn(streak=3, draw=0)
 
 
 def backlog_of(*arrivals: Arrival) -> Backlog:
@@ -34,10 +34,17 @@ def test_the_first_reason_makes_a_segment_due(later: Arrival, due_at: float) -> 
 
 def test_the_last_writer_is_never_late_and_the_others_follow_within_five_seconds() -> None:
     backlog = backlog_of(Arrival(height=10, at=100))
-    turns = [Turn(wrote_last=wrote, draw=draw) for wrote in (True, False) for draw in (0, 1)]
-    assert [backlog.due_at(10, turn, recovery_point=30) for turn in turns] == [130, 129, 131, 135]
-    assert [backlog.due_at(10, turn, recovery_point=30, urgent_at=102) for turn in turns] == [102, 102, 102, 103]
-    assert [turn.looks_first for turn in turns] == [True, False, True, True]
+    turns = [Turn(streak=streak, draw=draw) for streak in (3, 1, 0) for draw in (0, 1)]
+    assert [backlog.due_at(10, turn, recovery_point=30) for turn in turns] == [130, 129, 130, 125, 132, 135]
+    assert [backlog.due_at(10, turn, recovery_point=30, urgent_at=102) for turn in turns] == [
+        102,
+        102,
+        102,
+        102,
+        102,
+        103,
+    ]
+    assert [turn.looks_first for turn in turns] == [True, False, True, True, True, True]
 
 
 def test_the_first_block_and_blocks_from_before_the_start_are_due_at_once() -> None:

@@ -8,6 +8,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from obstore.store import MemoryStore
@@ -162,6 +163,19 @@ async def test_another_node_confirms_the_blocks_with_one_download(bucket: Bucket
     bucket.downloads.clear()
     await other.refresh()
     assert (other.height, len(bucket.downloads)) == (6, 1)
+
+
+async def test_only_a_new_writer_asks_whether_the_parts_of_a_snapshot_exist(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = await bucket.filled(4)
+    checked_put = AsyncMock(wraps=bucket.put_once)
+    monkeypatch.setattr(bucket, "put_once", checked_put)
+    await node.upload_through(7)
+    assert await bucket.source().blob(chain().bundles[5].block.snapshot_ref)
+    checked_put.assert_not_called()
+    await bucket.filled(9)
+    checked_put.assert_called()
 
 
 async def test_a_delayed_write_does_not_shorten_the_backup(bucket: Bucket) -> None:
