@@ -1,5 +1,6 @@
 //! Fast paths that read the rows of a fast world (`agentworld.fast.tables`) and find their changes (`outputs`).
 
+use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyType};
 use pyo3::{intern, IntoPyObjectExt};
@@ -10,6 +11,7 @@ use crate::fast_paths::{find, GilCell, Object, Original};
 use crate::messages::decode_with_texts;
 use crate::spare_rows::encode_if_reusable;
 use crate::texts::SharedTexts;
+use crate::tree::MAX_KEY_BYTES;
 use crate::writing::{encode_value, exact_type, require};
 
 const RECENT_KEYS: usize = 1 << 13;
@@ -112,7 +114,10 @@ impl StateKeys {
                 by_text.clear();
             }
             let state_key = self.prefix.bind(py).add(key)?;
-            by_text.set_item(key, &state_key)?;
+            // A longer text names no row, and can have any size.
+            if state_key.len()? <= MAX_KEY_BYTES {
+                by_text.set_item(key, &state_key)?;
+            }
             return Ok(state_key);
         };
         self.by_address.resize_with(RECENT_KEYS, || None);
@@ -143,7 +148,7 @@ pub fn accelerate_changes<'py>(
         for (key, row) in now.iter() {
             let mut stored = match find(&had, &key)? {
                 Some(stored) => stored,
-                None => call.getattr(intern!(py, "draft"))?.call_method1(intern!(py, "row"), (&key,))?,
+                None => fetch_unread(call, &now, &key)?,
             };
             data.clear();
             let is_reusable = encode_if_reusable(&row, 2, &mut data, depth).is_some(); // `now` and `row` own it
@@ -167,4 +172,16 @@ pub fn accelerate_changes<'py>(
         }
         Ok((rows, counted).into_bound_py_any(py)?)
     })
+}
+
+/// Returns the encoding of a row that the rule has written without reading it.
+///
+/// This runs Python code, so a finalizer may add to `now`. PyO3's iterator would then panic, and abort the process.
+fn fetch_unread<'py>(call: &Object<'py>, now: &Bound<'py, PyDict>, key: &Object<'py>) -> PyResult<Object<'py>> {
+    let (py, count) = (call.py(), now.len());
+    let stored = call.getattr(intern!(py, "draft"))?.call_method1(intern!(py, "row"), (key,))?;
+    if now.len() != count {
+        return Err(PyRuntimeError::new_err("dictionary changed size during iteration"));
+    }
+    Ok(stored)
 }

@@ -11,6 +11,7 @@ import pickle
 import random
 import subprocess
 import sys
+import tracemalloc
 from fractions import Fraction
 from pathlib import Path
 
@@ -219,3 +220,39 @@ def test_usual_calls_do_not_fall_back_to_python(tmp_path):
     assert "step" in called
     assert not called & {"chance", "choice", "random", "shuffle", "compensated_sum", "power", "_encode_changes"}
     assert not called & {"FastRows.get", "FastRows.__getitem__", "_load_row", "load_function.<locals>.call_export"}
+
+
+@pytest.mark.slow
+def test_a_table_does_not_keep_long_texts_that_were_looked_up(tmp_path):
+    (tmp_path / "x.py").write_text(
+        "from agentworld import *\nwords = rows('words')\n@every_beat()\ndef step(state):\n"
+        "    assert not any(str(random()) + 'x' * 5000 in words for _ in range(2000))\n"
+    )
+    world = World(tmp_path / "x.py", strict=True, fast=True, record=False)
+    tracemalloc.start()
+    try:
+        world.step(ms=1_000)
+        kept_bytes, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept_bytes < 2_000_000 < peak_bytes
+
+
+CHANGE_DURING_ENCODING = """
+from types import SimpleNamespace
+from agentworld.fast.outputs import DraftReading, _encode_changes
+
+call = DraftReading(SimpleNamespace(rows={}, row=lambda key: call.now.update(late=1)))
+call.now["first"] = 1
+try:
+    _encode_changes(call)
+except RuntimeError as error:
+    print(error)
+"""
+
+
+@pytest.mark.slow
+def test_a_row_that_is_read_during_the_encoding_does_not_abort_the_process():
+    """The garbage collector can run the ``finally`` of a rule's abandoned generator at that moment."""
+    printed = subprocess.check_output([sys.executable, "-c", CHANGE_DURING_ENCODING], timeout=300, text=True)
+    assert "changed size during iteration" in printed
