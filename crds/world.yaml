@@ -1637,7 +1637,7 @@ spec:
                   fieldPath: .pruneToBucket
                 default: {}
               backup:
-                description: Encrypted backup of the world's keys, which is stored in the bucket of spec.storage.objectStore.
+                description: Recovery point and encrypted key backup for the bucket of spec.storage.objectStore.
                 type: object
                 properties:
                   recipients:
@@ -1654,6 +1654,20 @@ spec:
                       x-kubernetes-validations:
                       - rule: self.matches(r'^age1[0-9a-z]{58}$')
                         message: 'is not an age recipient: use the public key that age-keygen prints, which starts with age1'
+                  recoveryPoint:
+                    description: Longest time that a block waits before it is written to the bucket. The loss of all nodes
+                      loses the blocks of this time, plus the duration of one upload. From protocol version 6, a longer time
+                      needs fewer requests. Defaults to 30s, or to 10s in a world that was created with an earlier protocol
+                      version. A change needs no restart. A duration such as 500ms, 15s, 1m30s or 24h.
+                    type: string
+                    minLength: 2
+                    maxLength: 32
+                    x-kubernetes-validations:
+                    - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                        && duration(self) <= duration(''1h''))'
+                      message: must be between 1s and 1h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
               restore:
                 description: 'Resume a lost world from its backup in a bucket. The original world must no longer be running.
                   This field never changes a running world, so it can stay in the manifest: applying that to a new cluster
@@ -5106,6 +5120,8 @@ spec:
                   bucketTime:
                     type: string
                     format: date-time
+                  recoveryPoint:
+                    type: string
               endpoints:
                 description: Addresses at which clients reach the world. Not set if the world has no gateways.
                 type: object
