@@ -25,6 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.bench import (
+    backup,
     consensus,
     debugging,
     failover,
@@ -54,6 +55,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "beats": consensus.measure_beats,
     "failover": failover.measure_failover,
     "join": joining.measure_join,
+    "backup": backup.measure_backup,
     "debug": debugging.measure_debug,
     "mesa": mesa_peer.compare_with_mesa,
     "study": study.measure_study,

@@ -141,8 +141,9 @@ def _describe_comparison(result: Result) -> str:
         return ratio if is_rate else 1 / ratio
 
     ratio, multiples = statistics.median(result.ratios), sorted(map(to_multiple, result.ratios))
+    digits = 4 if to_multiple(ratio) < 0.02 else 2
     text = (
-        f"{to_multiple(ratio):.2f} times the {result.quantity} of {result.peer} "
+        f"{to_multiple(ratio):.{digits}f} times the {result.quantity} of {result.peer} "
         f"({format_value(result.theirs, result.unit)})"
     )
     if len(multiples) > 1:

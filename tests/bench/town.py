@@ -41,14 +41,21 @@ def build_module(source: Path, *, code: Sequence[Path] = ()) -> GenesisModule:
 
 @contextmanager
 def running_town(
-    folder: Path, *, validators: int, population: int, code: Sequence[Path] = (), parameters: Parameters = NEW_WORLD
+    folder: Path,
+    *,
+    validators: int,
+    population: int,
+    code: Sequence[Path] = (),
+    parameters: Parameters = NEW_WORLD,
+    settings: dict[str, object] | None = None,
 ) -> Iterator[Validators]:
     """Run the town with this checkout, or with the release in the directories ``code``."""
     modules = [build_module(ROOT / "examples/town/town.py", code=code)]
     actions = town_actions(population)
-    with Validators(
-        folder, count=validators, actions=actions, modules=modules, code=code, parameters=parameters
-    ) as world:
+    world = Validators(folder, count=validators, actions=actions, modules=modules, code=code, parameters=parameters)
+    if settings:
+        world.material.write_settings(settings)
+    with world:
         # One kind at a time: the rules would refuse a sale that overtakes the seller's work.
         for _ in TOWN_SETUP:
             world.load(population)

@@ -1,7 +1,8 @@
-"""A local S3-compatible server (rclone) for tests, and manifest fragments for a world that uses it."""
+"""A local S3-compatible server (rclone) for tests, and the manifests and settings of a world that uses it."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import subprocess
 import sysconfig
@@ -10,8 +11,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.waiting import wait_until
+import yaml
 
+from agentworld_core.planning.node_config import NodeSettings
+from agentworld_node.backup.uploader import BucketUploader
+from agentworld_node.config_files import SettingsFile, read_settings
+from agentworld_node.ledger.ledger import Ledger
+from tests.waiting import until, wait_until
+
+WORLD_DIR = "buckets/worlds/games/aurora"
+"""The place of the world's objects in the server's directory."""
 KEY_ID, KEY = "worlds-key-id", "worlds-secret-key"
 RECIPIENT = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"
 """An age public key whose private key was discarded."""
@@ -30,6 +39,39 @@ def object_store(port: int) -> dict[str, Any]:
         "prefix": "games",
         "secretRef": {"name": "s3"},
     }
+
+
+def write_manifests(folder: Path, port: int) -> Path:
+    """Write a file with the World and the Secret that a restore from this server needs."""
+    world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
+    spec = {"validators": {"replicas": 1}, "storage": {"objectStore": object_store(port)}}
+    path = folder / "world.yaml"
+    path.write_text(yaml.safe_dump_all([{**world, "spec": spec}, SECRET]))
+    return path
+
+
+def build_settings(secrets_dir: Path, port: int) -> NodeSettings:
+    """Write the credentials, and return the settings of a node that backs up to this server."""
+    for key, value in SECRET["stringData"].items():
+        (secrets_dir / f"s3_{key}").write_text(value)
+    return NodeSettings.from_dict({"storage": {"objectStore": object_store(port)}, "secretsFolder": str(secrets_dir)})
+
+
+def create_uploader(ledger: Ledger, secrets_dir: Path, *, port: int) -> BucketUploader:
+    settings = SettingsFile("", read_settings, initial=build_settings(secrets_dir, port))
+    return BucketUploader(ledger=ledger, settings=settings)
+
+
+async def run_until_complete(uploader: BucketUploader) -> None:
+    """Run an uploader until it has scanned the bucket, and reports that the bucket has all blocks."""
+    async with asyncio.TaskGroup() as tasks:
+        running = tasks.create_task(uploader.run())
+        await until(
+            lambda: uploader.problem or (uploader.is_complete and uploader.height >= uploader.ledger.height),
+            "the backup is complete",
+        )
+        running.cancel()
+    assert not uploader.problem, uploader.problem
 
 
 @contextmanager
