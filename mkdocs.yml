@@ -93,6 +93,8 @@ nav:
       - reference/helm-values.md
       - reference/conditions.md
       - reference/metrics.md
+      - reference/alerts.md
+      - reference/operator.md
       - reference/workload-identity.md
       - reference/cli.md
       - reference/python-api.md
