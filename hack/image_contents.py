@@ -2,7 +2,7 @@
 
 Usage: hack/image_contents.py IMAGE.tar >IMAGE.cdx.json
 
-The script reads the image archive directly. It lists the Debian packages, the Python packages, and the components that
+The script reads the image archive directly. It lists the Debian, conda and Python packages, and the components that
 the Python packages declare in their own SBOMs.
 """
 
@@ -17,7 +17,9 @@ from pathlib import Path
 from typing import Any
 
 Component = dict[str, Any]
-METADATA_PATH = re.compile(r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms/.*\.json)")
+METADATA_PATH = re.compile(
+    r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms/.*\.json)|.*/conda-meta/.*\.json"
+)
 
 
 def main() -> None:
@@ -52,6 +54,11 @@ def components(files: dict[str, bytes]) -> list[Component]:
     """Return a CycloneDX component for each package that the metadata files describe."""
     packages: list[Component] = []
     for path, data in files.items():
+        if "/conda-meta/" in path:
+            record = json.loads(data)
+            name, version = record["name"], record["version"]
+            packages.append(_component(name, version, f"pkg:conda/{name}@{version}"))
+            continue
         if path.endswith(".json"):
             parts = json.loads(data).get("components", [])
             packages += [_component(part["name"], part["version"], part["purl"]) for part in parts if "purl" in part]

@@ -1,4 +1,4 @@
-"""Prometheus, promtool and Traefik, for the slow tests that run them."""
+"""Programs such as Prometheus and Traefik, for the slow tests that run them."""
 
 from __future__ import annotations
 

@@ -8,3 +8,5 @@ kubeVersion: ">=1.29.0-0"
 keywords: [agents, worlds, consensus, replay, operator]
 annotations:
   artifacthub.io/license: Apache-2.0
+  artifacthub.io/category: ai-machine-learning
+  artifacthub.io/operator: "true"
