@@ -239,7 +239,11 @@ impl Wasmtime {
                 let mut export = Export::default();
                 let exists =
                     (self.wasmtime_instance_export_get)(context, &instance, name.as_ptr(), name.len(), &mut export);
-                if exists { Ok(export.item) } else { Err(Abort::Fallback) }
+                if exists {
+                    Ok(export.item)
+                } else {
+                    Err(Abort::Fallback)
+                }
             };
             let fuel_counter = if *instrumented { Some(export(FUEL_EXPORT)?) } else { None };
             if let Some(counter) = &fuel_counter {
@@ -411,7 +415,11 @@ impl WorldAccess<'_> {
     fn read(&self, key: &[u8]) -> FastResult<Option<Vec<u8>>> {
         self.with_world(|world| {
             let value = world.call_method1(intern!(world.py(), "read"), (key,))?;
-            if value.is_none() { Ok(None) } else { Ok(Some(bytes_of(&value)?)) }
+            if value.is_none() {
+                Ok(None)
+            } else {
+                Ok(Some(bytes_of(&value)?))
+            }
         })
     }
 
@@ -430,7 +438,11 @@ impl WorldAccess<'_> {
 
     fn charge(&self, fuel: u64) -> FastResult<()> {
         self.charged.set(self.charged.get() + fuel);
-        if self.charged.get() > self.call.limits.fuel { Err(Abort::Fallback) } else { Ok(()) }
+        if self.charged.get() > self.call.limits.fuel {
+            Err(Abort::Fallback)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -109,7 +109,11 @@ impl<'a> Reader<'a> {
         let width = 1 << (info - 24);
         let value = self.take(width)?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let minimum = if width == 1 { 24 } else { 1 << (width * 4) };
-        if value < minimum { Err(Abort::Fallback) } else { Ok((major, value)) }
+        if value < minimum {
+            Err(Abort::Fallback)
+        } else {
+            Ok((major, value))
+        }
     }
 
     /// Reads the next item, whose first byte must be `FLOAT_BYTE`. Falls back for NaN, infinity and -0.0.
@@ -117,7 +121,11 @@ impl<'a> Reader<'a> {
     pub fn float(&mut self) -> FastResult<f64> {
         let bytes = self.take(9)?[1..].try_into().map_err(|_| Abort::Fallback)?;
         let number = f64::from_be_bytes(bytes);
-        if number.is_finite() && number.to_bits() != (-0.0f64).to_bits() { Ok(number) } else { Err(Abort::Fallback) }
+        if number.is_finite() && number.to_bits() != (-0.0f64).to_bits() {
+            Ok(number)
+        } else {
+            Err(Abort::Fallback)
+        }
     }
 
     fn take(&mut self, length: usize) -> FastResult<&'a [u8]> {

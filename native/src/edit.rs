@@ -67,7 +67,11 @@ fn edit_leaf(node: &Arc<Node>, leaf: &Leaf, changes: &[Change]) -> Tree {
         entries.extend(value.map(|value| (key, value)));
     }
     entries.extend((next..leaf.len()).map(|index| leaf.entry(index)));
-    if is_changed { build(&entries) } else { Some(node.clone()) }
+    if is_changed {
+        build(&entries)
+    } else {
+        Some(node.clone())
+    }
 }
 
 /// Applies changes to an inner node. All keys of the changes must have the common prefix of the node.
@@ -85,7 +89,11 @@ fn edit_inner(node: &Arc<Node>, inner: &Inner, changes: &[Change]) -> Tree {
         return children.iter().flatten().next().cloned();
     }
     let edited = Node::inner(inner.depth, children);
-    if edited.weight <= LEAF_LIMIT { build(&edited.entries()) } else { Some(edited) }
+    if edited.weight <= LEAF_LIMIT {
+        build(&edited.entries())
+    } else {
+        Some(edited)
+    }
 }
 
 /// Returns the union of a tree and of entries that all lie outside its common prefix.

@@ -140,11 +140,19 @@ impl Form {
         match self {
             Form::Text(rules) => {
                 let text = reader.text()?;
-                if rules.allow_text(text) { Ok(PyString::new(py, text).into_any()) } else { Err(Abort::Fallback) }
+                if rules.allow_text(text) {
+                    Ok(PyString::new(py, text).into_any())
+                } else {
+                    Err(Abort::Fallback)
+                }
             }
             Form::Bytes(rules) => {
                 let bytes = reader.bytes()?;
-                if rules.allow_bytes(bytes) { Ok(PyBytes::new(py, bytes).into_any()) } else { Err(Abort::Fallback) }
+                if rules.allow_bytes(bytes) {
+                    Ok(PyBytes::new(py, bytes).into_any())
+                } else {
+                    Err(Abort::Fallback)
+                }
             }
             Form::Int(rules) => match reader.head()? {
                 (cbor::UNSIGNED, number) if rules.allow_unsigned(number) => Ok(int(py, number)),

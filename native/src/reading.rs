@@ -26,7 +26,11 @@ fn readable_kind(key: &[u8]) -> Option<(&[u8], usize)> {
 pub fn read<'a>(root: &'a Node, key: &[u8]) -> Option<&'a [u8]> {
     let (_, name_count) = readable_kind(key)?;
     let parts = std::str::from_utf8(key).ok()?.splitn(3, '/').count();
-    if parts == 1 + name_count { root.get(key) } else { None }
+    if parts == 1 + name_count {
+        root.get(key)
+    } else {
+        None
+    }
 }
 
 /// Returns the result page of a scan and its number of entries, or None if a key is not UTF-8.

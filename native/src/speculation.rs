@@ -59,7 +59,11 @@ impl Speculation {
 
     fn count_read(&self, bytes: usize) -> FastResult<()> {
         self.read_bytes.set(self.read_bytes.get() + bytes);
-        if self.read_bytes.get() > MAX_READ_BYTES { Err(Abort::Fallback) } else { Ok(()) }
+        if self.read_bytes.get() > MAX_READ_BYTES {
+            Err(Abort::Fallback)
+        } else {
+            Ok(())
+        }
     }
 
     /// Applies the module state and the rows in a call's output. `prefix` is the key prefix of the module's rows.

@@ -94,7 +94,11 @@ impl Leaf {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;
-            if self.entry(middle).0 < key { low = middle + 1 } else { high = middle }
+            if self.entry(middle).0 < key {
+                low = middle + 1
+            } else {
+                high = middle
+            }
         }
         low
     }

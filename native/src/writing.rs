@@ -28,7 +28,11 @@ pub fn encode_with<'py>(
 }
 
 pub fn require(condition: bool) -> FastResult<()> {
-    if condition { Ok(()) } else { Err(Abort::Fallback) }
+    if condition {
+        Ok(())
+    } else {
+        Err(Abort::Fallback)
+    }
 }
 
 /// Casts an object to exactly the type `T`. Falls back for any other type, including subclasses.
@@ -68,7 +72,8 @@ impl Form {
                 }
             }
             Form::Message(schemas) => {
-                let schema = schemas.iter().find(|schema| item.get_type().is(&schema.instances.class)).ok_or(Abort::Fallback)?;
+                let schema =
+                    schemas.iter().find(|schema| item.get_type().is(&schema.instances.class)).ok_or(Abort::Fallback)?;
                 schema.write_nested(item, out)?;
             }
         }
