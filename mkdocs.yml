@@ -32,14 +32,9 @@ markdown_extensions:
 not_in_nav: |
   /governance.md
   /guides/fast-runs.md
-  /guides/governance.md
   /kubernetes.md
   /modules.md
-  /operations/deployment-status.md
   /operations/offline-governance-keys.md
-  /operations/overload.md
-  /operations/revocations-and-alerts.md
-  /operations/state-size.md
 
 nav:
   - Home: README.md
@@ -103,20 +98,25 @@ nav:
       - reference/actions.md
       - reference/events.md
       - reference/error-codes.md
+      - reference/clients.md
+      - reference/mcp.md
       - reference/modules.md
       - reference/studies.md
       - reference/models.md
       - reference/limits.md
       - reference/sweeps.md
       - reference/input-data.md
+      - reference/fast-mode.md
       - reference/protocol-versions.md
       - reference/consensus-protocol.md
       - reference/bucket-format.md
+      - reference/data-directory.md
       - reference/wire-format.md
       - reference/wire-messages.md
   - Development:
       - develop/testing.md
       - develop/simulator.md
+      - develop/benchmarks.md
       - develop/local-cluster.md
       - develop/decisions.md
       - develop/releasing.md

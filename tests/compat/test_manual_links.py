@@ -9,15 +9,13 @@ from tests.readme import ROOT
 
 RELEASED = """
 concepts/determinism concepts/performance getting-started/installation governance guides/experiments guides/fast-runs
-guides/governance guides/private-state guides/writing-rules kubernetes modules operations/auditing
-operations/backup-and-restore operations/deployment-status operations/disaster-recovery operations/exposing-a-world
-operations/key-rotation operations/managing-worlds operations/monitoring operations/multi-party-worlds
-operations/offline-governance-keys operations/operator operations/overload operations/revocations-and-alerts
-operations/scaling operations/state-size operations/upgrades reference/cli reference/conditions
-reference/consensus-protocol reference/events reference/helm-values reference/modules reference/wire-format
-reference/wire-messages
+guides/private-state guides/writing-rules kubernetes modules operations/auditing operations/backup-and-restore
+operations/disaster-recovery operations/exposing-a-world operations/key-rotation operations/managing-worlds
+operations/monitoring operations/multi-party-worlds operations/offline-governance-keys operations/operator
+operations/scaling operations/upgrades reference/cli reference/conditions reference/consensus-protocol reference/events
+reference/helm-values reference/modules reference/wire-format reference/wire-messages
 """
-"""The pages that the code, the CRDs and the chart of 0.2.0 name, and those in the messages of earlier releases."""
+"""The pages that users of 0.2.0 and earlier releases are sent to. A mention in a comment needs no entry."""
 
 
 def test_pages_that_past_releases_name_still_exist():

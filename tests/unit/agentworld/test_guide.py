@@ -21,9 +21,9 @@ RULES, FIRST_RUN = code_blocks("Run a simulation", "python", page=EXPERIMENTS)
 
 
 @pytest.fixture(autouse=True)
-def lake(tmp_path, monkeypatch):
+def pond(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    Path("lake.py").write_text(RULES)
+    Path("pond.py").write_text(RULES)
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_fork_example_prints_the_documented_output(capsys):
 def test_fast_example_prints_the_output_of_the_signed_run_and_writes_an_archive(capsys):
     run(example("Run faster"))
     assert capsys.readouterr().out == documented_output("Run faster") == documented_output("Run a simulation")
-    assert Path("lake.tar").exists()
+    assert Path("pond.tar").exists()
 
 
 @pytest.mark.slow

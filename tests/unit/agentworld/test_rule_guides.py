@@ -43,7 +43,7 @@ def working_directory(tmp_path, monkeypatch):
 @pytest.fixture
 def lake(tmp_path, monkeypatch):
     """The importable script lake.py."""
-    path = save("lake.py", example(WRITING, "fish"))
+    path = save("lake.py", example(QUICK_START, "catch"))
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(agentworld, "script", agentworld.Script())
     monkeypatch.delitem(sys.modules, "lake", raising=False)
@@ -66,11 +66,11 @@ def test_quick_start_gives_the_documented_results():
     world = World(save("lake.py", script), strict=True)
     assert world.agent("ada").act("lake.fish", fish=3).results == {"lake": 97}
     with pytest.raises(ActionNotTaken) as refused:
-        world.agent("ada").act("lake.fish", fish=50)
+        world.agent("ada").act("lake.fish", fish=500)
     assert str(refused.value) in QUICK_START
 
-    edited = world.fork("edited", save("lake.py", script.replace("<= 10", "<= 50")))
-    assert edited.agent("ada").act("lake.fish", fish=50).results == {"lake": 47}
+    edited = world.fork("edited", save("lake.py", script, example(QUICK_START, "restock")))
+    assert edited.agent("ada").act("lake.restock").results == {"lake": 147}
 
 
 @pytest.mark.usefixtures("lake")
@@ -82,7 +82,7 @@ def test_example_test_passes(name):
 
 
 def test_invalid_field_is_refused_with_the_documented_message():
-    world = World(save("lake.py", example(WRITING, "fish"), example(WRITING, "cast")), strict=True)
+    world = World(save("lake.py", example(QUICK_START, "catch"), example(WRITING, "cast")), strict=True)
     with pytest.raises(ActionNotTaken) as refused:
         world.agent("ada").act("lake.cast", nets=50)
     assert str(refused.value) in WRITING
@@ -91,9 +91,9 @@ def test_invalid_field_is_refused_with_the_documented_message():
 def test_new_field_is_added_to_the_existing_state(lake):
     world = World(lake, strict=True)
     world.agent("ada").act("lake.fish", fish=3)
-    updated = world.fork("updated", save("lake.py", example(WRITING, "fish"), example(DEPLOYING, "measure")))
+    updated = world.fork("updated", save("lake.py", example(QUICK_START, "catch"), example(DEPLOYING, "measure")))
     updated.agent("ada").act("lake.fish", fish=7)
-    assert updated.module_state("lake") == {"stock": 9990, "caught": {"ada": 10}, "sizes": {"ada": 7}}
+    assert updated.module_state("lake") == {"stock": 90, "sizes": {"ada": 7}}
 
 
 def test_rows_example_transfers_gold_and_finds_neighbors(town):

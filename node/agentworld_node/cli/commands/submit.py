@@ -98,7 +98,7 @@ async def submit(
 
     Examples:
         agentworld submit --agent ada agent.move '{"to": [3, 4]}'
-        agentworld submit --agent ada lake.fish nets=2
+        agentworld submit --agent ada lake.fish fish=3
         agentworld submit --help agent.move
     """
     if explain:
