@@ -1,4 +1,4 @@
-"""Run the benchmarks, write build/bench.json, and update the table in docs/concepts/performance.md and README.md.
+"""Run the benchmarks, write build/bench.json, and update the tables in the manual and in README.md.
 
 ``SUBJECTS`` lists the benchmarks. The docstring of each function describes its workload. Worlds have the defaults of a
 new World unless a subject says otherwise, but no mempool limit per client. Latency runs from the time at which a

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.bench import __main__ as bench
+from tests.bench.pages import select_for_users, select_headlines
 from tests.bench.report import (
     BEGIN,
     END,
@@ -17,12 +18,12 @@ from tests.bench.report import (
     PAGE,
     README,
     ROOT,
+    USER_PAGE,
     VERSION_NOTE,
     Result,
     format_row,
     publish,
     read_generated,
-    select_headlines,
     write_json,
 )
 
@@ -32,8 +33,8 @@ MEMORY = Result(id="memory", case="at the start", ours=200, unit="MiB")
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    (tmp_path / "docs/concepts").mkdir(parents=True)
-    for name in (PAGE, README):
+    for name in (PAGE, USER_PAGE, README):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"before\n{BEGIN}\n{END}\nafter\n")
     return tmp_path
 
@@ -43,17 +44,33 @@ def table_after(root: Path, result: Result, machine: str) -> str:
     return read_generated(root / PAGE)
 
 
-def test_the_readme_repeats_the_headline_rows_of_the_table() -> None:
+def test_the_pages_for_users_agree_with_the_full_table() -> None:
+    assert read_generated(ROOT / USER_PAGE) == select_for_users(read_generated(ROOT / PAGE))
     assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE)).strip()
 
 
-def test_the_readme_keeps_the_ratio_and_a_missed_goal_but_not_the_range(root: Path) -> None:
+def test_users_see_losses_but_no_goal_overhead_or_earlier_release(root: Path) -> None:
+    row = Result(id="fleet", case="Many: memory", ours=5, theirs=10, unit="MB", peer="agent-world 0.2.0", limit=4)
+    loss = replace(row, case="Many: rate", unit="Hz", peer="a tenth of them", ratios=[0.4, 0.6], goal=1)
+    publish([row, loss, replace(row, case="Overhead: load")], "machine A", subjects=["town", "fleet"], root=root)
+    assert read_generated(root / USER_PAGE).splitlines()[2:] == [
+        "### The operator",
+        "",
+        "| `fleet` | Measurement | Result | Comparison |",
+        "|---|---|--:|---|",
+        "| Many | memory | 5 MB |  |",
+        "|  | rate | 5 Hz | 0.50\N{MULTIPLICATION SIGN} that of a tenth of them |",
+    ]
+    assert "| Overhead: load | 5 MB | agent-world 0.2.0: 10 MB |" in read_generated(root / PAGE)
+
+
+def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) -> None:
     row = Result(
         id="town", case="rate", ours=5, theirs=10, unit="Hz", peer="peer", ratios=[0.4, 0.5, 0.6], goal=1, headline=True
     )
-    assert "; 3 pairs range from 0.40 to 0.60; misses" in table_after(root, row, "machine A")
+    assert "; 3 pairs range from 0.40 to 0.60 |" in table_after(root, row, "machine A")
     assert read_generated(root / README).splitlines()[4:] == [
-        "| `town` | rate | **5 Hz** | 0.50 times the rate of peer (10 Hz); misses the goal of at least 1 |"
+        "| `town` | rate | **5 Hz** | 0.50 times the rate of peer (10 Hz) |"
     ]
 
 
@@ -152,9 +169,7 @@ def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monk
     assert (kept["correct"], kept["ratio"], kept["iqr"], kept["met"]) == (True, 4, [3, 6], True)
     table = read_generated(root / PAGE)
     assert "| `town` | not measured" in table
-    assert (
-        "| 40 actions/s | 4.00 times the rate of peer (10 actions/s); 3 pairs range from 2.00 to 8.00; meets" in table
-    )
+    assert "| 40 actions/s | 4.00 times the rate of peer (10 actions/s); 3 pairs range from 2.00 to 8.00 |" in table
 
 
 @pytest.mark.parametrize(("requests", "verdict", "is_met"), [(15, "meets", True), (16, "misses", False)])
