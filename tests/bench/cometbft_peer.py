@@ -18,7 +18,8 @@ import signal
 import subprocess
 import time
 import urllib.request
-from collections.abc import Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -26,6 +27,7 @@ from typing import Any, Self
 
 import uvloop
 
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.websocket import TEXT
 from tests.bench.generator import TIMEOUT_SECONDS, Connection, Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
@@ -74,6 +76,7 @@ class CometBft:
         self._committed: set[bytes] = set()
 
     def __enter__(self) -> Self:
+        raise_open_file_limit()
         build_programs()
         subprocess.run(
             [PROGRAMS_DIR / "cometbft", "testnet", "--v", str(len(self._hosts)), "--o", self._folder,
@@ -131,6 +134,20 @@ class CometBft:
             generator_cpu_seconds=own_cpu_used,
         )
 
+    def load_and_wait(self, count: int, *, in_flight: int) -> LoadRun:
+        """Commit ``count`` transactions over ``in_flight`` WebSockets to each validator, which wait for their block.
+
+        One subscriber learns how many transactions a block has, and as many connections then send again. CometBFT thus
+        sends no receipts. With ``broadcast_tx_commit``, which does, it would have a fraction of this rate.
+        """
+        transactions = _create_transactions(count)
+        with self._resumed():
+            run = uvloop.run(self._send_after_commits(transactions, in_flight))
+            wait_until(self._is_drained, "all CometBFT validators have the last block", pause=0.25)
+            committed = set(itertools.chain(*self._read_new_blocks().values()))
+        assert committed == set(transactions), f"CometBFT committed {len(committed)} of {count} transactions"
+        return run
+
     def load_steadily(self, rate: int, seconds: float) -> LoadRun:
         """Send ``rate`` transactions a second, evenly spaced and to the validators in turn, and commit them all.
 
@@ -181,6 +198,28 @@ class CometBft:
                     connection.transport.write(data)
             await answered.wait()
         return started
+
+    async def _send_after_commits(self, transactions: list[bytes], in_flight: int) -> LoadRun:
+        calls = deque(map(_build_broadcast, transactions))
+        connections = [Connection(target, lambda *_: None) for _ in range(in_flight) for target in self._targets]
+        turns = itertools.cycle(connections)
+
+        def send(count: int) -> None:
+            for connection in itertools.islice(turns, min(count, len(calls))):
+                connection.transport.write(calls.popleft())
+
+        commits = _CommitWatch(self._targets[0], len(transactions), on_block=send)
+        async with opened([*connections, commits.connection]), asyncio.timeout(TIMEOUT_SECONDS):
+            await commits.subscribe()
+            cpu_before, own_cpu_before, started = self._cpu_seconds(), time.process_time(), time.perf_counter()
+            send(len(connections))
+            await commits.all_committed.wait()
+            return LoadRun(
+                committed=len(transactions),
+                seconds=time.perf_counter() - started,
+                cpu_seconds=self._cpu_seconds() - cpu_before,
+                generator_cpu_seconds=time.process_time() - own_cpu_before,
+            )
 
     async def _send_evenly(self, transactions: list[bytes], rate: int) -> tuple[Generator, dict[int, float], float]:
         """Return the generator after its run, the time of each block's announcement, and the validators' CPU time."""
@@ -247,9 +286,10 @@ class CometBft:
 
 
 class _CommitWatch:
-    """A subscription that notes the time at which one validator announces each block."""
+    """A subscription that notes when one validator announces each block. ``on_block`` gets its transaction count."""
 
-    def __init__(self, target: Target, transactions: int):
+    def __init__(self, target: Target, transactions: int, *, on_block: Callable[[int], None] = lambda _: None):
+        self._on_block = on_block
         self.connection = Connection(target, self._note)
         self.times: dict[int, float] = {}
         self.all_committed = asyncio.Event()
@@ -267,6 +307,7 @@ class _CommitWatch:
             block = result["data"]["value"]
             self.times[int(block["height"])] = now
             self._missing -= int(block["num_txs"])
+            self._on_block(int(block["num_txs"]))
             if self._missing <= 0:
                 self.all_committed.set()
 

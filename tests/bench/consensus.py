@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
 
 from tests.bench.cometbft_peer import VERSION, CometBft
+from tests.bench.image_python import prepare_python, read_image_python_version
 from tests.bench.processes import LoadRun, cpu_seconds
 from tests.bench.report import Result
 from tests.bench.rounds import IdleMeter, alternate, compare_cpu_time, compare_latency, compare_rates, report_overhead
@@ -21,11 +22,15 @@ VALIDATORS = 4
 QUIET_RATE = 40
 STEADY_RATES = (QUIET_RATE, 400)
 PEER = f"CometBFT {VERSION}"
-# For each load at the highest rate: its goal, its connections to all validators together, and its other options.
-FULL_LOADS = {
-    "single actions over 1,000 WebSockets": (1.0, 1_000, {"socket": True}),
-    "single actions over 1,000 HTTP connections": (0.75, 1_000, {"per_request": 1}),
-    "batches of 256 actions": (1.3, 24, {"per_request": 256}),
+SOCKETS = "single actions over 1,000 WebSockets"
+HTTP = "single actions over 1,000 HTTP connections"
+BATCHES = "batches of 256 actions"
+PEER_SOCKETS, PEER_BURSTS = f"{PEER}, {SOCKETS}", f"{PEER}, bursts"
+RATE_GOALS = {
+    (SOCKETS, PEER_SOCKETS): 1.15,
+    (SOCKETS, PEER_BURSTS): 1.0,
+    (HTTP, PEER_BURSTS): 0.75,
+    (BATCHES, PEER_BURSTS): 1.3,
 }
 
 
@@ -42,51 +47,68 @@ def load_steadily(world: Validators, rate: int, *, quick: bool, socket: bool = F
 def compare_with_cometbft(work_dir: Path, quick: bool) -> list[Result]:
     """Compare the highest rates, and the CPU time and latency at steady rates.
 
-    Each of nine rounds runs every load once. Go is needed to build CometBFT into build/peers at the first run. Our
-    actions have about 280 bytes and come from 2,048 agents, each of which stays with one validator. The peer's
+    Each of nine rounds runs every load once. The first run needs Go to build CometBFT, and micromamba to install the
+    images' Python for our nodes. Both stay in build/peers.
+
+    Our actions have about 280 bytes and come from 2,048 agents, each of which stays with one validator. The peer's
     transactions have 250 bytes, and are sent with ``broadcast_tx_sync``.
 
     Our highest rate is that of 10,240 actions, over 1,000 WebSockets, over 1,000 HTTP connections, or in requests of
     256 over 24 connections. Each connection waits for its receipts before it sends again. The time runs from the first
     message to the last receipt.
 
-    The peer gets 12,000 transactions over one WebSocket to each validator, in bursts of 1,500 a second, as its own load
-    tool sends them. The time runs from the first burst to the votes for the block with the last transaction.
+    The peer gets the same load over 1,000 WebSockets. It also gets a load that suits it better: 12,000 transactions
+    over one WebSocket to each validator, in bursts of 1,500 a second, as its own load tool sends them. That time runs
+    from the first burst to the votes for the block with the last transaction.
 
     At a steady rate, single actions are evenly spaced for 4 s, over up to 1,000 WebSockets, or 32 for the peer. Our
     latency ends with the receipt. The peer's ends when one validator announces the block's height to a single
     subscriber.
     """
-    rounds, actions, peer_rate, peer_seconds = (2, 256, 64, 1) if quick else (9, 10_240, 1_500, 2)
+    version = read_image_python_version()
+    python, idle = prepare_python(version), IdleMeter()
     with (
         CometBft(work_dir / "cometbft", validators=VALIDATORS) as peer,
-        Validators(work_dir / "ours", count=VALIDATORS, actions=plain_actions()) as world,
+        Validators(work_dir / "ours", count=VALIDATORS, actions=plain_actions(), python=python) as world,
     ):
         world.load(PLAIN_AGENTS)
-        idle = IdleMeter()
-        first, *others = [
-            (name, partial(world.load, actions, in_flight=min(connections, actions) // VALIDATORS, **options))
-            for name, (_, connections, options) in FULL_LOADS.items()
-        ]
-        # The peer runs between our loads, so that the two runs of each ratio are close in time.
-        loads = dict([first, (PEER, idle.wrap(partial(peer.load, peer_rate, peer_seconds), world.pids)), *others])
-        for rate in STEADY_RATES:
-            loads[f"steady {rate}"] = partial(load_steadily, world, rate, quick=quick, socket=True)
-            peer_load = partial(peer.load_steadily, rate, steady_seconds(quick))
-            loads[f"{PEER}, steady {rate}"] = idle.wrap(peer_load, world.pids)
-        runs = alternate(loads, rounds)
+        loads = _plan_loads(world, peer, quick=quick)
+        loads |= {name: idle.wrap(load, world.pids) for name, load in loads.items() if name.startswith(PEER)}
+        runs = alternate(loads, 2 if quick else 9)
         world.verify()
         peer.verify()
+    return _compare_runs(runs, f"{VALIDATORS} validators on Python {version}", idle)
+
+
+def _plan_loads(world: Validators, peer: CometBft, *, quick: bool) -> dict[str, Callable[[], LoadRun]]:
+    """Return the loads of a round, in an order that keeps the two runs of each ratio close in time."""
+    actions, burst, bursts = (256, 64, 1) if quick else (10_240, 1_500, 2)
+    in_flight = (64 if quick else 1_000) // VALIDATORS
+    loads = {
+        PEER_SOCKETS: partial(peer.load_and_wait, actions, in_flight=in_flight),
+        SOCKETS: partial(world.load, actions, in_flight=in_flight, socket=True),
+        PEER_BURSTS: partial(peer.load, burst, bursts),
+        HTTP: partial(world.load, actions, in_flight=in_flight, per_request=1),
+        BATCHES: partial(world.load, actions, in_flight=24 // VALIDATORS, per_request=256),
+    }
+    for rate in STEADY_RATES:
+        loads[f"steady {rate}"] = partial(load_steadily, world, rate, quick=quick, socket=True)
+        loads[f"{PEER}, steady {rate}"] = partial(peer.load_steadily, rate, steady_seconds(quick))
+    return loads
+
+
+def _compare_runs(runs: Mapping[str, Sequence[LoadRun]], nodes: str, idle: IdleMeter) -> list[Result]:
     shared = {"id": "cometbft", "peer": f"a tuned {PEER}"}
     results = []
-    for name, (goal, _, options) in FULL_LOADS.items():
-        sides, case = (runs[name], runs[PEER]), f"{VALIDATORS} validators, {name}"
-        headline = "socket" in options
-        results.append(compare_rates(*sides, case=f"{case}: highest rate", goal=goal, headline=headline, **shared))
+    for (ours, theirs), goal in RATE_GOALS.items():
+        is_same = theirs == PEER_SOCKETS
+        sides = runs[ours], runs[theirs]
+        case = f"{nodes}, {ours}, {'the same load on both sides' if is_same else 'against bursts'}"
+        results.append(compare_rates(*sides, case=f"{case}: highest rate", goal=goal, headline=is_same, **shared))
         results.append(compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared))
     for rate in STEADY_RATES:
         sides = runs[f"steady {rate}"], runs[f"{PEER}, steady {rate}"]
-        case = f"{VALIDATORS} validators, a steady {rate} actions/s"
+        case = f"{nodes}, a steady {rate} actions/s"
         results.append(compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared))
         results.append(
             compare_latency(*sides, case=f"{case}: p50 latency", headline=rate == STEADY_RATES[-1], **shared)

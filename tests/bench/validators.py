@@ -60,6 +60,7 @@ class Validators:
         protected: bool = False,
         tickets: bool = False,
         code: Sequence[Path] = (),
+        python: Path = Path(sys.executable),
         hosts: Sequence[Host] = (),
     ):
         folder.mkdir()
@@ -79,6 +80,7 @@ class Validators:
         self.absent: set[int] = set()
         self.data_dir = self.material.node_folder(names[0]) / "data"
         self.code = code
+        self._python = python
         self._actions = iter(actions)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         # The sum of the hashes of all ids stands for the actions that were sent. A list would grow for an hour.
@@ -116,7 +118,7 @@ class Validators:
             mempool_max_per_actor=10_000,
             mempool_max_per_source=0,
         )
-        command = [sys.executable, "-m", "agentworld_node", "node", "--config", self.material.write_config(config)]
+        command = [self._python, "-m", "agentworld_node", "node", "--config", self.material.write_config(config)]
         if port := self._internal_ports.get(name):
             command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
         if self.hosts:
