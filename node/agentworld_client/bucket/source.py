@@ -185,11 +185,15 @@ class BucketSource:
         if limit <= 0 or start < 1:
             return ()
         bundles = await self._blocks_from_segments(start, limit) or await self._blocks_from_rows(start, limit)
+        if bundles:
+            return bundles
         # A node that took a lost segment for the end of the chain would commit other blocks at its heights.
-        if not bundles and (head := await self.segments.head()) and start <= head.height:
+        head = await self.segments.head()
+        reached = head.height if head and start <= head.height else await self.segments.last_height()
+        if start <= reached:
             bundles = await self._blocks_from_segments(start, limit)  # it may have been written just now
             if not bundles:
-                raise self._missing_segment_error(start, head.height)
+                raise self._missing_segment_error(start, reached)
         return bundles
 
     async def _blocks_from_segments(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
@@ -301,9 +305,8 @@ class BucketSource:
             if data is not None:
                 self._expects_compressed = is_compressed
                 return data
-        raise damage or NotFound(
-            "object not found in the bucket", field=self._blob_name(content_hash, is_compressed=order[0])
-        )
+        name, other_name = (self._blob_name(content_hash, is_compressed=is_compressed) for is_compressed in order)
+        raise damage or NotFound(f"object not found in the bucket, nor is {other_name}", field=name)
 
     def _blob_name(self, content_hash: str, *, is_compressed: bool) -> str:
         return compressed_blob_name(self.genesis_hash, content_hash) if is_compressed else blob_name(content_hash)

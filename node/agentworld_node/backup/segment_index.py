@@ -48,6 +48,9 @@ MAX_SCANNED_BLOCKS = 256
 class SegmentIndex(BucketIndex):
     """Continues the bucket's chain with segments, after the index pages that it may have from an older protocol."""
 
+    has_rival: bool = False
+    """Whether the last append found that another node had written some of the same blocks."""
+
     def __post_init__(self) -> None:
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
         self._has_head = False
@@ -110,10 +113,18 @@ class SegmentIndex(BucketIndex):
             message = f"the bucket accepted the object {name.relative_path} but does not list it"
             raise NotAvailable(message, field="spec.storage.objectStore", remedy="check the object store")
         await self._check_conflicts(names, name.last, confirmed=confirmed)
-        if self._has_head and confirmed >= first_on_page(name.first) and find_gaps(names, confirmed, confirmed):
+        self.has_rival = any(other != name and other.last > confirmed for other in names)
+        if self._has_head and await self._has_lost(confirmed, names):
             self.first_missing = 1  # until the scan has found out how much is lost
             self._suspect_loss()
         return name
+
+    async def _has_lost(self, confirmed: int, names: Sequence[SegmentName]) -> bool:
+        """Return whether the block ``confirmed`` seems to be gone, given the segments of the next block's page."""
+        if confirmed % PAGE_ROWS:
+            return bool(find_gaps(names, confirmed, confirmed))
+        # Reading the head is cheaper than listing the previous page.
+        return confirmed == self.height and await self._new_reader().head() is None
 
     def _suspect_loss(self) -> None:
         """Check all objects again, because the bucket may have been emptied."""

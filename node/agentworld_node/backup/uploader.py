@@ -15,9 +15,10 @@ import logging
 import math
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 
+from agentworld_client.bucket.layout import first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
 from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_client.bucket.source import BucketSource, list_worlds
@@ -78,8 +79,8 @@ class BucketUploader(BucketReader):
         self._started_ms = unix_ms()
         self._backlog = Backlog(time.monotonic())
         self._turn = _draw_turn(streak=0)
-        # The ledger's height and the time at the last connection or change of keys.
-        # The blocks up to that height are due at once.
+        # The ledger's height and the time at the last connection or change of keys. Only the blocks up to that height
+        # are due at once, so that a restored copy does not write before the original, whose blocks are older.
         self._urgent = (0, math.inf)
         # The bucket that was accessed last, and the last height that its index lists.
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
@@ -276,6 +277,7 @@ class BucketUploader(BucketReader):
         def is_current() -> bool:
             return self.spec() == spec and self.ca_bundle == ca_bundle
 
+        self._urgent = (self.ledger.height, time.monotonic())
         with self._open_store(spec) as store:
             # This also reports an unusable bucket if there is nothing to upload yet.
             others = [name for name in await list_worlds(store) if name != self.ledger.genesis_hash]
@@ -290,8 +292,10 @@ class BucketUploader(BucketReader):
 
     async def _upload_and_scan(self, index: BucketIndex, spec: ObjectStoreSpec, is_current: Callable[[], bool]) -> None:
         """Upload new blocks and run the scans in between, until the settings or the layout change."""
-        next_scan_at, scan = time.monotonic(), None
-        self._urgent = (self.ledger.height, time.monotonic())
+        next_scan_at = math.inf
+        scan: AsyncIterator[None] | None = index.scan()
+        await index.load()
+        await index.upload_documents()  # only later documents are a change of keys
         while is_current():
             if scan is None and (index.needs_scan or time.monotonic() >= next_scan_at):
                 index.needs_scan = False
@@ -303,7 +307,7 @@ class BucketUploader(BucketReader):
             if await self._upload_new_blocks(index, spec):
                 continue
             # The blocks from before the start are due in a moment, and the bucket is not complete without them.
-            is_starting = index.can_append and index.height < self._urgent[0]
+            is_starting = index.can_append and index.height < max(1, self._urgent[0])
             if scan is not None and not is_starting:
                 with contextlib.suppress(StopAsyncIteration):
                     await anext(scan)
@@ -322,14 +326,16 @@ class BucketUploader(BucketReader):
             return max(0.0, min(MAX_POLL_SECONDS, SEGMENT_POLL_SECONDS, self._seconds_until_due(index)))
         return random.random() * min(MAX_POLL_SECONDS, self.recovery_point_ms / 1000)  # noqa: S311 - not for security
 
-    def _seconds_until_due(self, index: BucketIndex) -> float:
-        if index.height >= self.ledger.height:
+    def _seconds_until_due(self, index: BucketIndex, after: int | None = None) -> float:
+        """Return the time until the blocks after a height are due, by default after the last one in the bucket."""
+        after = index.height if after is None else after
+        if after >= self.ledger.height:
             return math.inf
         if not isinstance(index, SegmentIndex):
             return 0.0
-        urgent_at = self._urgent[1] if index.height < self._urgent[0] else math.inf
+        urgent_at = self._urgent[1] if after < self._urgent[0] else math.inf
         seconds = self.recovery_point_ms / 1000
-        due_at = self._backlog.due_at(index.height + 1, self._turn, recovery_point=seconds, urgent_at=urgent_at)
+        due_at = self._backlog.due_at(after + 1, self._turn, recovery_point=seconds, urgent_at=urgent_at)
         return due_at - time.monotonic()
 
     async def _upload_new_blocks(self, index: BucketIndex, spec: ObjectStoreSpec, *, at_once: bool = False) -> bool:
@@ -350,7 +356,12 @@ class BucketUploader(BucketReader):
                 self._turn = _draw_turn(streak=0)
         if is_due():
             streak = self._turn.streak + 1 if index.height >= index.tip else 0
-            await index.upload_through(newest)
+            # The few blocks after a full page would make a tiny segment, so they wait until they are due themselves.
+            page_end = first_on_page(newest) - 1
+            rest_waits = not at_once and index.height < page_end and self._seconds_until_due(index, page_end) > 0
+            await index.upload_through(page_end if rest_waits else newest)
+            if isinstance(index, SegmentIndex) and index.has_rival:
+                streak = min(streak, 1)  # look first next time, or two settled writers would both store every block
             self._turn = _draw_turn(streak=streak)
         self._report(index, spec)
         if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem):

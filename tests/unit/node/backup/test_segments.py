@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from obstore.store import MemoryStore
@@ -19,10 +20,13 @@ from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.errors import NotFound, TooLarge
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup import index, segment_index, segment_writer
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
+from agentworld_node.backup.schedule import Arrival, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.world.agents import register
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
@@ -178,6 +182,36 @@ async def test_only_a_new_writer_asks_whether_the_parts_of_a_snapshot_exist(
     checked_put.assert_called()
 
 
+async def write_as_settled_writer(node: SegmentIndex, *, is_urgent: bool = False) -> Turn:
+    """Write what is due if the node has just committed its remaining blocks, and return its next turn."""
+    uploader = BucketUploader(ledger=node.ledger, settings=settings_of(recovery_point_ms=3_600_000))
+    uploader._turn = Turn(streak=9, draw=1)
+    await node.upload_documents()  # a new directory would make all blocks due
+    for height in range(node.height + 1, node.ledger.height + 1):
+        uploader._backlog.add(Arrival(height=height, at=time.monotonic(), is_urgent=is_urgent))
+    assert not await uploader._upload_new_blocks(node, Mock(ObjectStoreSpec))
+    return uploader._turn
+
+
+@pytest.mark.parametrize(("is_urgent", "height"), [(False, 16), (True, 18)])
+async def test_the_end_of_a_page_does_not_make_later_blocks_due(bucket: Bucket, is_urgent: bool, height: int) -> None:
+    node = await bucket.filled(10)
+    await write_as_settled_writer(node, is_urgent=is_urgent)
+    assert node.height == len(await bucket.restored()) == height
+
+
+@pytest.mark.parametrize(("others", "streak"), [((), 10), ((12,), 1)])
+async def test_a_writer_that_finds_a_rival_starts_anew(bucket: Bucket, others: tuple[int, ...], streak: int) -> None:
+    node = await bucket.filled(10)
+    await bucket.filled(*others)
+    assert (await write_as_settled_writer(node)).streak == streak
+
+
+async def test_a_missing_blob_is_reported_with_its_names_in_both_layouts(bucket: Bucket) -> None:
+    with pytest.raises(NotFound, match=f"blobs/{chain().state.genesis_hash}.gz"):
+        await bucket.source().genesis()
+
+
 async def test_a_delayed_write_does_not_shorten_the_backup(bucket: Bucket) -> None:
     late = await bucket.node(chain().bundles[:4])
     await bucket.filled(3, 12)
@@ -272,13 +306,24 @@ async def test_lost_objects_are_uploaded_again(bucket: Bucket, lost: str) -> Non
     assert await bucket.source().blob(chain().bundles[-1].block.snapshot_ref)
 
 
-async def test_an_append_notices_an_emptied_bucket(bucket: Bucket) -> None:
-    node = await bucket.filled(10)
+@pytest.mark.parametrize("height", [10, 8], ids=["within a page", "at the end of a page"])
+async def test_an_append_notices_an_emptied_bucket(bucket: Bucket, height: int) -> None:
+    node = await bucket.filled(height)
     await bucket.lose("/")
     await node.upload_through(12)
     assert (node.needs_scan, node.first_missing) == (True, 1)
     await scan(node)
     assert (node.first_missing, await bucket.restored()) == (0, chain().bundles[:12])
+
+
+@pytest.mark.parametrize("head", ["lost", "set back"])
+async def test_a_lost_segment_is_not_taken_for_the_end_whatever_the_head_says(bucket: Bucket, head: str) -> None:
+    late = await bucket.node(chain().bundles[:3])
+    await bucket.filled(3, 5, 12)
+    await (bucket.lose("/blocks/") if head == "lost" else late.upload_through(3))
+    await bucket.lose("/000000000004-")
+    with pytest.raises(NotFound, match="no segment with block 4"):
+        await bucket.source().blocks(4)
 
 
 async def test_a_node_without_old_blocks_reports_a_gap_and_does_not_create_one(bucket: Bucket) -> None:

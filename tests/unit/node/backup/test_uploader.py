@@ -382,6 +382,24 @@ async def test_blocks_wait_without_requests_until_there_is_a_reason_to_write(
     assert store_knows(store, filling.node.ledger.chain.block_hash)
 
 
+@pytest.mark.slow
+async def test_a_block_that_is_committed_while_the_node_connects_waits_for_the_recovery_point(
+    alone: MemoryWorld, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a restored copy would write its first block before the running original writes its older ones."""
+
+    async def commit_meanwhile(_store: ObjectStore) -> list[str]:
+        await grow(alone, "v0", 8)
+        return []
+
+    monkeypatch.setattr(uploader, "list_worlds", commit_meanwhile)
+    same_objects = dataclasses.replace(SPEC, region="other")
+    use(filling, tmp_path, same_objects, recovery_point_ms=HOUR_MS, sealed=SealedKeys(name="1-ab", data="YWJj"))
+    bucket = filling.node.bucket
+    await eventually(lambda: bucket.is_complete, what="the scan of the bucket")
+    assert (bucket.height, filling.node.ledger.height, bucket.has_keys) == (7, 8, True)
+
+
 async def change_directory(running: RunningNode, **changes: Any) -> None:
     ledger = running.node.ledger
     async with running.client() as client:
