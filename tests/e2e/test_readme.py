@@ -7,10 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shlex
+from pathlib import Path
 
+from agentworld_client import keys
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.submit import Agent
 from tests import readme
-from tests.e2e.kube import Namespace, RunningWorld, wait_until
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, wait_until
 from tests.e2e.test_world import act, verify
+from tests.e2e.traffic import commit
 
 VALIDATOR = "aurora-0"
 KEY_ID = re.compile(r"\b[0-9a-f]{32}\b")
@@ -32,6 +38,19 @@ def run_commands(namespace: Namespace, heading: str) -> None:
     namespace.cluster.shell(readme.code_block(heading, "sh"), namespace=namespace.name)
 
 
+def create_world(namespace: Namespace, directory: Path) -> None:
+    for name, language in (("lake.py", "python"), ("aurora.yaml", "yaml")):
+        (directory / name).write_text(readme.code_block("A world in two files", language), encoding="utf-8")
+    commands = f"cd {shlex.quote(str(directory))}\n{readme.code_block('Create a world', 'sh')}"
+    namespace.cluster.shell(commands, namespace=namespace.name)
+
+
+async def catch_fish(url: str) -> None:
+    async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
+        agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id="ada")
+        await commit(client, [agent.act("agent.register", {"position": [0, 0]}), agent.act("lake.fish", {"fish": 3})])
+
+
 def check_output(namespace: Namespace, heading: str) -> None:
     """Check the console block under a heading. The real output is printed: ``pytest -s`` shows it for copying."""
     for command, shown in readme.transcript(heading):
@@ -51,18 +70,17 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
     return output
 
 
-def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
+def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(
+    namespace: Namespace, tmp_path: Path
+) -> None:
     aurora = RunningWorld(namespace, "aurora")
-    run_commands(namespace, "Create a world")
+    create_world(namespace, tmp_path)
     assert namespace.is_true("world", "aurora", "Ready")
     check_output(namespace, "Create a world")
     aurora.wait_ready()
     url, pods = aurora.gateway_url(), aurora.pod_identities()
     old_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
-    asyncio.run(act(url))
-
-    run_commands(namespace, "Deploy rules")
-    assert namespace.status("worldmodule", "town")["version"] == "1.0.0"
+    asyncio.run(catch_fish(url))
 
     run_commands(namespace, "Rotate a key")
     new_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
@@ -74,8 +92,8 @@ def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key
     check_output(namespace, "Rotate a key")
 
     run_commands(namespace, "Revoke a key")
-    keys = namespace.status("membershipkey", VALIDATOR)["keys"]
-    assert {key["keyId"]: key["state"] for key in keys} == {old_key: "Revoked", new_key: "Active"}
+    listed = namespace.status("membershipkey", VALIDATOR)["keys"]
+    assert {key["keyId"]: key["state"] for key in listed} == {old_key: "Revoked", new_key: "Active"}
     aurora.wait(
         "every validator rejects the old key and no other",
         lambda: [node.get("revocations", {}).get("key_ids") for node in aurora.nodes().values()] == [[old_key]] * 4,

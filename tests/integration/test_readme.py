@@ -1,4 +1,4 @@
-"""Run the README's section on rules in Python through a shell, as written, and compare the output with the README's."""
+"""Run the README's rules and its World without a cluster, as written, and compare the output with the README's."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import yaml
 
+from agentworld_client.submit import submit_all
 from agentworld_node.cli.dev.target import dev_world_dir
 from agentworld_node.supervisor.ports import LOOPBACK
 from agentworld_node.supervisor.world_dir import WorldDir
 from tests import readme
-from tests.integration.worlds import SECONDS
+from tests.integration.worlds import SECONDS, LocalWorld, agents, registrations
 from tests.waiting import until
 
-pytestmark = pytest.mark.quick
-
-HEADING = "Write rules in Python"
+FILES, HEADING = "A world in two files", "Try the rules without a cluster"
 
 
 def avoid_default_port(rules: Path) -> None:
@@ -70,6 +70,7 @@ def matches(shown: str, output: str) -> bool:
     return re.fullmatch(".*".join(parts), " ".join(output.split())) is not None
 
 
+@pytest.mark.quick
 async def test_readme_rules_example_produces_the_documented_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,7 +78,7 @@ async def test_readme_rules_example_produces_the_documented_output(
     monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
     monkeypatch.chdir(tmp_path)
     rules = tmp_path / "lake.py"
-    rules.write_text(readme.code_block(HEADING, "python"), encoding="utf-8")
+    rules.write_text(readme.code_block(FILES, "python"), encoding="utf-8")
     avoid_default_port(rules)
 
     async with first_terminal(readme.code_block(HEADING, "sh"), tmp_path / "dev.log") as gateway:
@@ -90,3 +91,15 @@ async def test_readme_rules_example_produces_the_documented_output(
             report = f"$ {command}\n{result.stdout}{result.stderr}"
             assert matches(shown, result.stdout), f"README.md shows:\n{shown}\nbut the real output is:\n{report}"
             assert result.returncode == (1 if "denied" in shown else 0), report
+
+
+async def test_readme_manifests_run_the_rules(tmp_path: Path) -> None:
+    name, file = re.search(r"configmap (\S+) --from-file=(\S+)", readme.code_block("Create a world", "sh")).groups()
+    data = {file: readme.code_block(FILES, "python")}
+    source = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
+    async with LocalWorld(tmp_path, source, *yaml.safe_load_all(readme.code_block(FILES, "yaml"))) as world:
+        await world.up()
+        (ada,) = agents(1)
+        async with world.client() as client:
+            receipts = await submit_all(client, [*registrations([ada]), ada.act("lake.fish", {"fish": 3})], wait=True)
+        assert [receipt["ok"] for receipt in receipts] == [True, True], receipts
