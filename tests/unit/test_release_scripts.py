@@ -23,7 +23,7 @@ from release_chart import ROOT, parse_registry, write_chart
 def test_the_tag_and_the_changelog_must_name_the_version(tmp_path, tag, heading, error):
     (tmp_path / "hack").mkdir()
     script = shutil.copy(ROOT / "hack/release", tmp_path / "hack")
-    (tmp_path / "pyproject.toml").write_text('[project]\nversion = "1.2.3"\n')
+    (tmp_path / "pyproject.toml").write_text('[project]\nversion = "1.2.3"\n[tool.other]\nversion = "0.8.1"\n')
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## {heading}\n\n## 1.2.2\n")
     result = subprocess.run(["bash", script, "check", tag], capture_output=True, text=True, check=False)
     assert result.returncode == (1 if error else 0)
