@@ -255,7 +255,7 @@ def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[
         details = "; ".join(f"{label}: {listing(names)}" for label, names in parts.items() if names)
         message = f"{weight} of {total} votes are available, but a quorum needs {needed}; {details}"
         yield false(
-            kind, reason, f"{message}. No blocks are committed until there is a quorum. {_describe_lost_keys(observed)}"
+            kind, reason, f"{message}. No blocks are committed until there is a quorum. {_describe_losses(observed)}"
         )
 
 
@@ -385,8 +385,8 @@ def _no_quorum_reason(observed: ObservedWorld, previous_reason: str) -> str:
     return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
 
 
-def _describe_lost_keys(observed: ObservedWorld) -> str:
-    """Return the part of a stalled world's message that says which keys to restore, or that nothing is lost.
+def _describe_losses(observed: ObservedWorld) -> str:
+    """Return the part of a stalled world's message that says what to restore, or that nothing is lost.
 
     A stall itself loses no data. But if the keys of the missing validators are lost, it lasts until they are restored.
     """
@@ -395,11 +395,9 @@ def _describe_lost_keys(observed: ObservedWorld) -> str:
         for node in observed.validators
         if node.key in observed.membership.lost and not observed.can_vote(node)
     ]
-    return (
-        f"Restore the lost keys of {listing(names)}, as described under {reasons.INVALID_KEY}"
-        if names
-        else "No data is lost"
-    )
+    if names:
+        return f"Restore the lost keys of {listing(names)}, as described under {reasons.INVALID_KEY}"
+    return "The nodes lack the newest blocks" if _describe_lost_blocks(observed) else "No data is lost"
 
 
 def _is_being_restored(observed: ObservedWorld, before: StoredConditions) -> bool:
@@ -523,7 +521,7 @@ def check_moving(observed: ObservedWorld) -> Iterator[Condition]:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator is responding; {_SEE_VALIDATORS}")
     elif progress.stalled:
         # Report only stalls. Whether the world is idle or busy changes with every action, too often for a condition.
-        remedy = f"Run `{observed.how_to_ask_for_votes()}` for details. {_describe_lost_keys(observed)}"
+        remedy = f"Run `{observed.how_to_ask_for_votes()}` for details. {_describe_losses(observed)}"
         yield false(kind, progress.state, f"{progress.message}. {remedy}")
     elif progress.state in (reasons.STARTING, CATCHING_UP):
         yield unknown(kind, reasons.STARTING, "no validator is in sync, so it is unknown whether a block is due")

@@ -288,3 +288,9 @@ def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy
     warnings = [item for item in conditions if item.type == "SecretsExposed"]
     assert [remedy in item.message for item in warnings] == ([True] if remedy else [])
     assert next(item.status for item in conditions if item.type == "Ready") == "True"
+
+
+def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost() -> None:
+    said = {name: {**EMPTY, "progress": STUCK} for name in NAMES}
+    assert "No data is lost" in conditions_of(situation(reached=0, said=said))["Moving"].message
+    assert "No data is lost" not in conditions_of(situation(reached=7, said=said))["Moving"].message
