@@ -5,7 +5,7 @@
 #
 # BASE is any Debian-like image with Python 3.11 or newer and its venv module. The dependencies are in layers that do
 # not depend on our code, so that an image builds and loads in seconds after a code change.
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.15-slim-bookworm
 
 FROM ${BASE} AS base
 ENV PYTHONDONTWRITEBYTECODE=1 \

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from localcluster import cli, images, kind, pki, slots
+from localcluster import base_image, cli, images, kind, pki, slots
 from localcluster import node as nodes
 from localcluster.commands import ClusterError, uninterrupted, wait_until
 from localcluster.node import Node, run_in_parallel
@@ -82,6 +82,25 @@ def test_names_that_are_unsafe_for_directories_and_cgroups_are_rejected(name: st
 )
 def test_image_references_get_a_default_registry_and_tag(image: str, completed: str) -> None:
     assert images.reference(image) == completed
+
+
+def test_the_base_image_follows_the_dockerfile() -> None:
+    base = base_image.parse_base("# A comment\nARG BASE=python:3.16-slim-trixie\n")
+    assert base.name == "localhost/agent-world/base:3.16-trixie"
+    with pytest.raises(ClusterError, match="ARG BASE=python:VERSION"):
+        base_image.parse_base("ARG BASE=python:alpine\n")
+
+
+def test_a_base_image_without_micromamba_has_a_warning_and_its_own_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    fallback = base_image.choose_base()
+    assert "install micromamba" in capsys.readouterr().err
+
+    (tmp_path / "micromamba").touch(mode=0o755)
+    assert base_image.choose_base().name != fallback.name
+    assert capsys.readouterr().err == ""
 
 
 def test_arguments_after_kubectl_or_helm_are_passed_through() -> None:

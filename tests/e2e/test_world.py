@@ -77,7 +77,7 @@ def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: 
 
 
 def test_a_node_does_not_compile_the_standard_library_at_each_start(aurora: RunningWorld) -> None:
-    program = "import asyncio, os; print(os.path.isfile(asyncio.__cached__))"
+    program = "import asyncio, os; print(os.path.isfile(asyncio.__spec__.cached))"
     assert aurora.namespace.kubectl("exec", "aurora-0", "--", "python", "-c", program).strip() == "True"
 
 

@@ -94,6 +94,14 @@ def test_a_world_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> N
     assert "libp2p" not in exercise_world(agentworld, tmp_path)
 
 
+def test_a_module_has_the_same_code_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
+    """The images build modules with the newest Python, and users compare their hashes with a build of their own."""
+    build = ("module", "build", "examples/modules/lake/lake.py", "--into")
+    agentworld(*build, tmp_path / "newest", XDG_CACHE_HOME=str(tmp_path / "cache"))
+    run(sys.executable, "-m", "agentworld_node", *build, tmp_path / "ours")
+    assert (tmp_path / "newest/lake.wasm").read_bytes() == (tmp_path / "ours/lake.wasm").read_bytes()
+
+
 def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2p(
     newest_python: Path, tmp_path: Path
 ) -> None:

@@ -6,11 +6,12 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from .base_image import assemble, choose_base
 from .binaries import Binaries
 from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run, succeeds
 from .debian import find
 from .progress import step
-from .settings import BASE_IMAGE, BUSYBOX_IMAGE, PAUSE_IMAGE, REPOSITORY
+from .settings import BUSYBOX_IMAGE, PAUSE_IMAGE, REPOSITORY
 from .slots import locked
 
 TARGETS = ("node", "operator")
@@ -77,27 +78,23 @@ def ensure_system_images(binaries: Binaries) -> None:
         pack(BUSYBOX_IMAGE, busybox)
 
 
-def ensure_base() -> None:
-    """Create the base image of our Dockerfile (Debian with Python and CA certificates), unless it exists."""
-    if succeeds(_buildah("inspect", "--type", "image", BASE_IMAGE), seconds=DEFAULT_TIMEOUT_SECONDS):
-        return
-    with step("base image: Debian bookworm with Python"), tempfile.TemporaryDirectory() as staging:
-        root = Path(staging, "base.tar")
-        # The official Python image has no bytecode either. With Debian's, tests could not tell if ours lacked it.
-        without_bytecode = '--customize-hook=find "$1/usr/lib" -name "*.pyc" -delete'
-        packages = "--include=python3,python3-venv,ca-certificates"
-        run(["mmdebstrap", "--variant=minbase", packages, without_bytecode, "bookworm", root])
-        from_scratch(BASE_IMAGE, root, ["--cmd", "python3"])
+def ensure_base() -> str:
+    """Create the base image of our Dockerfile unless it exists, and return its name."""
+    base = choose_base()
+    if not succeeds(_buildah("inspect", "--type", "image", base.name), seconds=DEFAULT_TIMEOUT_SECONDS):
+        with step(f"image {base.name}"), tempfile.TemporaryDirectory() as staging:
+            from_scratch(base.name, assemble(base, Path(staging)), ["--cmd", "python3"])
+    return base.name
 
 
-def build(target: str, tag: str) -> str:
+def build(target: str, tag: str, *, base: str) -> str:
     """Build one target of our Dockerfile with buildah, reusing cached layers, and return the image name."""
     name = name_for_target(target, tag)
     with step(f"image {name}"):
         run(
             [
                 *_buildah("bud", "--quiet", "--layers", "--isolation=chroot", f"--target={target}", f"--tag={name}"),
-                f"--build-arg=BASE={BASE_IMAGE}",
+                f"--build-arg=BASE={base}",
                 *pip_build_args(os.environ),
                 *_build_mounts(os.environ),
                 f"--file={REPOSITORY / 'Dockerfile'}",

@@ -29,7 +29,13 @@ PACKAGES = ("kubernetes-server=1.34.3", "etcd=3.4.16", "kubernetes-helm=4.2.0")
 MINIMUM_VERSIONS = {"kube-apiserver": (1, 29), "etcd": (3, 4), "helm": (4, 0)}
 # The conda-forge package of each program that is installed on its first use. conda-forge's prometheus has no promtool,
 # which therefore comes from the distribution.
-ON_DEMAND = {"prometheus": "prometheus=2.34.0", "traefik": "traefik=3.7.1", "promtool": None}
+ON_DEMAND = {
+    "prometheus": "prometheus=2.34.0",
+    "traefik": "traefik=3.7.1",
+    "promtool": None,
+    "cosign": "cosign=3.0.4",
+    "crane": "crane=0.21.6",
+}
 INSTALL_TIMEOUT_SECONDS = 900
 VERSION_TIMEOUT_SECONDS = 60
 
@@ -113,7 +119,7 @@ def install() -> None:
     """Install the pinned packages from conda-forge with micromamba, unless they are already installed."""
 
     def create(prefix: Path) -> None:
-        _create_environment(prefix, PACKAGES)
+        create_environment(prefix, PACKAGES)
         if broken := [name for name in PROGRAMS if _probe(name, prefix / "bin" / name) is None]:
             raise ClusterError(f"micromamba succeeded, but these programs do not run here: {', '.join(broken)}")
 
@@ -136,7 +142,7 @@ def provide(name: str) -> Path:
 
     def create(prefix: Path) -> None:
         if package:
-            _create_environment(prefix, [package])
+            create_environment(prefix, [package])
         else:
             _extract_promtool(prefix)
         if not _runs(prefix / "bin" / name):
@@ -172,9 +178,10 @@ def _install_once(packages: Sequence[str], create: Callable[[Path], None], *, is
             prefix.rename(target)
 
 
-def _create_environment(prefix: Path, packages: Sequence[str]) -> None:
+def create_environment(prefix: Path, packages: Sequence[str], *options: str) -> None:
+    """Install conda-forge packages into a new directory. ``options`` go to ``micromamba create``."""
     channel = ["--override-channels", "--channel", "conda-forge"]
-    _run_installer(["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, *packages])
+    _run_installer(["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, *options, *packages])
 
 
 def _extract_promtool(prefix: Path) -> None:
@@ -218,7 +225,7 @@ def _run_installer(command: list[str], cwd: Path | None = None) -> None:
 
 
 def _runs(program: Path) -> bool:
-    argument = "version" if program.name == "traefik" else "--version"
+    argument = "version" if program.name in ("traefik", "cosign", "crane") else "--version"
     return succeeds([str(program), argument], seconds=VERSION_TIMEOUT_SECONDS)
 
 

@@ -137,9 +137,9 @@ class Local:
         _require_root()
         names = [images.name_for_target(target, tag) for target in targets]
         debian.install()
-        images.ensure_base()
+        base = images.ensure_base()
         for target in targets:
-            images.build(target, tag)
+            images.build(target, tag, base=base)
         return names
 
     def save(self, image: str, target: Path) -> None:

@@ -17,7 +17,6 @@ REPOSITORY = TOOL_DIR.parent.parent
 
 PAUSE_IMAGE = "localhost/agent-world/pause:1"
 BUSYBOX_IMAGE = "localhost/agent-world/busybox:1"
-BASE_IMAGE = "localhost/agent-world/base:bookworm-slim"
 
 _NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 
