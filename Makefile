@@ -75,17 +75,32 @@ budget: ## Check the times of the last `make test` against its budget, and list 
 times: ## List the most expensive test files, from the last run of each test target
 	@$(BIN)/python -m tests.times $(wildcard $(TIMES_DIR)/*.tsv)
 
-.PHONY: test-all
-test-all: SEEDS = 8
 # One process more than cores, because the slow unit tests spend a fifth of their time waiting.
-test-all: UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
+UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
+RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
+FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
+  "compat chart --jobs=2 --output-sync" "simulation PROCESSES=auto SEEDS=$(SEEDS)"
+PROCESS_STAGES = process-tests newest-python other-engines
+CLUSTER_STAGES = cluster e2e
+test-all test-without-cluster: SEEDS = 8
+
+.PHONY: test-all
 test-all: ## Lint, types and all tests except the long ones; needs root and Go, or Docker and kind
 	@$(CLUSTER) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
-	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" "compat chart --jobs=2 --output-sync" \
-	  "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
-	  cluster-build "process-tests newest-python other-engines" --beside cluster e2e browser-tests
+	@$(RUN_STAGES) --early cluster-build $(FIRST_STAGES) \
+	  cluster-build "$(PROCESS_STAGES)" --beside $(CLUSTER_STAGES) browser-tests
+
+.PHONY: test-without-cluster
+test-without-cluster: ## The stages of `make test-all` that need no cluster
+	@$(MAKE) setup kubernetes-tools REQUIRE=1
+	@$(RUN_STAGES) $(FIRST_STAGES) "$(PROCESS_STAGES)" --beside browser-tests
+
+.PHONY: test-with-cluster
+test-with-cluster: ## The other stages of `make test-all`
+	@$(CLUSTER) check
+	@$(MAKE) setup kubernetes-tools REQUIRE=1
+	@hack/stages cluster-build $(CLUSTER_STAGES)
 
 .PHONY: long
 long: SEEDS = 100
@@ -104,17 +119,19 @@ check: setup ## Lint, types and the quick tests
 	@hack/stages static test
 
 .PHONY: lint
-lint: setup ## Style, formatting, import contracts, generated files
+lint: setup ## Style, formatting, import contracts, clippy, generated files
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/python hack/generate-resources --check
 	@$(BIN)/python hack/generate-docs --check
+	@hack/rust lint
 
 .PHONY: format
 format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/ruff check --fix
 	@$(BIN)/ruff format
+	@hack/rust format
 	@$(BIN)/python hack/generate-resources
 	@$(BIN)/python hack/generate-docs
 
@@ -184,6 +201,11 @@ process-tests: setup kubernetes-tools old-sqlite
 .PHONY: newest-python
 newest-python: setup ## Install the project on the newest Python and run a world
 	@$(PYTEST) tests/install --ignore=tests/install/test_other_engines.py $(ARGS)
+
+.PHONY: oldest-dependencies
+oldest-dependencies: setup kubernetes-tools ## The quick tests, with the oldest dependencies that pyproject.toml allows
+	@VENV=$(VENV) hack/oldest-dependencies .venv-oldest
+	@.venv-oldest/bin/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci $(ARGS)
 
 .PHONY: other-engines
 other-engines: setup ## Replay a world on 64-bit ARM, which qemu emulates, and with other builds of wasmtime
@@ -264,10 +286,10 @@ lock: setup ## Resolve the dependencies again; ARGS=--upgrade for the newest
 
 .PHONY: clean
 clean: ## Remove environments and caches, but keep worlds and clusters
-	@rm -rf .venv .venv-demo build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis
+	@rm -rf .venv .venv-demo .venv-oldest build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis
 
 .PHONY: help
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} \
 	  /^##@/ {printf "\n%s\n", substr($$0, 5)} \
-	  /^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	  /^[a-z0-9-]+:.*## / {printf "  make %-20s %s\n", $$1, $$2}' $(MAKEFILE_LIST)

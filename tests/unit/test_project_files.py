@@ -50,9 +50,10 @@ def test_the_changelog_starts_with_the_current_version() -> None:
     assert re.findall(r"^## (\d\S*)", read("CHANGELOG.md"), flags=re.MULTILINE)[0] == VERSION
 
 
-def test_the_workflow_calls_existing_make_targets() -> None:
-    jobs = yaml.safe_load(read(".github/workflows/test.yml"))["jobs"].values()
-    scripts = "\n".join(step.get("run", "") for job in jobs for step in job["steps"])
-    called = set(re.findall(r"^make ([\w-]+)", scripts, flags=re.MULTILINE))
-    assert called, "the workflow calls no make target"
+def test_the_workflows_call_existing_make_targets() -> None:
+    workflows = [yaml.safe_load(read(path)) for path in ROOT.glob(".github/workflows/*.yml")]
+    jobs = [job for workflow in workflows for job in workflow["jobs"].values()]
+    scripts = "\n".join(step.get("run", "") for job in jobs for step in job.get("steps", []))
+    called = set(re.findall(r"\bmake (\w[\w-]*)", scripts))
+    assert called, "the workflows call no make target"
     assert called <= set(re.findall(r"^([\w-]+):", read("Makefile"), flags=re.MULTILINE))

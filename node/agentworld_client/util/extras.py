@@ -59,7 +59,7 @@ def libp2p_notice() -> str:
     if find_spec("libp2p"):
         return ""
     # Installing the extra would pull in all dependencies of libp2p, which need a compiler (see pyproject.toml).
-    dependencies = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
+    dependencies = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf>=6.32.1,<7" "trio>=0.30"'
     command = f"{pip_install()} {dependencies} && {pip_install()} --no-deps libp2p==0.8.1"
     return f"libp2p is not installed; install it: {command}"
 

@@ -1,0 +1,23 @@
+name: Prepare the runner
+description: Add the tools and kernel settings that the tests need. The runner has Docker, kind, Go, Node.js and Rust.
+
+runs:
+  using: composite
+  steps:
+    # The oldest supported version. The images and `make newest-python` cover the newest.
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.11"
+    # The tests use micromamba to install kube-apiserver, etcd, Helm 4 and the newest Python.
+    - uses: mamba-org/setup-micromamba@v3
+      with:
+        init-shell: none
+    - shell: bash
+      run: |
+        rustup component add clippy rustfmt
+        sudo apt-get update
+        sudo apt-get install --yes --no-install-recommends nftables debian-archive-keyring
+        # Ubuntu restricts unprivileged user namespaces, in which the fault injection tests run.
+        sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        # With the default limits, pods of a multi-node cluster fail with "too many open files".
+        sudo sysctl fs.inotify.max_user_watches=524288 fs.inotify.max_user_instances=512
