@@ -20,14 +20,34 @@ from agentworld_node.cli.debug.target import parse_target, resolve_target
 from agentworld_node.cli.dev.origins import Origins
 from agentworld_node.cli.dev.target import dev_world_dir
 from agentworld_node.cli.local_worlds import LocalWorld
-from tests.unit.agentworld.test_rule_guides import TESTING, WRITING, example
+from tests.unit.agentworld.test_rule_guides import QUICK_START, TESTING, example
 from tests.unit.node.cli.test_cli import ada, background, invoke, lines, material, node
 from tests.unit.node.storage.format_v1_dirs import unpack
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
 
 pytestmark = pytest.mark.slow
-LAKE = example(WRITING, "fish")
+# Unlike the lake of the manual, this one has a beat, and fails for a payload of the wrong type.
+LAKE = """\
+from agentworld import chance, emit, every_beat, on, refuse, start
+
+start({"stock": 10_000})
+
+
+@on("lake.fish")
+def fish(state, action):
+    wanted = action.payload["fish"]
+    if not 1 <= wanted <= 100:
+        refuse("one catch is 1 to 100 fish")
+    state["stock"] -= wanted
+    emit("lake.caught", agent=action.actor, fish=wanted)
+    return state["stock"]
+
+
+@every_beat(10)
+def grow(state):
+    state["stock"] += chance(6)
+"""
 ESCAPES = "\x1b[2J\x9b[bold]"
 
 
@@ -67,8 +87,7 @@ def insert(statement):
 
 def test_action_and_beat_have_their_recorded_outcomes(lake):
     shown = invoke("debug", lake.small.action_id[:8], "lake.py", "-s", "bug.tar").stdout
-    documented = TESTING.partition("Block 12")[2].partition("```")[0].split("…\n")
-    assert [part for part in documented if part not in shown] == []
+    assert "The outcome is the same as recorded\nresult   ok; lake returned 9997" in shown
     (beat,) = lines(invoke("debug", lake.height, "lake.py", "-s", "bug.tar", "-ojson"))
     assert (beat["kind"], beat["same"]) == ("step.beat", True)
 
@@ -97,8 +116,6 @@ def test_exit_code_of_a_range_tells_differences_from_errors_and_from_no_check(la
     assert invoke(*words, "--from", 1).exit_code == 0
     assert invoke(*words, "--to", 1).exit_code == 6
     Path("lake.py").write_text(LAKE.replace("100", "50"))
-    documented = TESTING.partition("$ agentworld debug --from 1 lake.py\n")[2].partition("```")[0]
-    assert re.sub("[0-9a-f]{64}", "ID", invoke(*words, "--from", 1).stdout) == re.sub(r"\w+…", "ID", documented)
     result = invoke(*words, "--from", 1, "-ojson")
     assert result.exit_code == 5
     assert [change["action_id"] for change in json.loads(result.stdout)["changes"]] == [lake.large.action_id]
@@ -127,6 +144,26 @@ def test_exit_code_of_a_range_tells_differences_from_errors_and_from_no_check(la
 def test_mistake_is_explained(lake, words, code, text):
     result = invoke("debug", *words.split(), "-s", "bug.tar")
     assert (result.exit_code, text in result.stderr) == (code, True), result.output
+
+
+def test_the_guide_shows_the_real_output(tmp_path, monkeypatch):
+    def check(command, *words):
+        # The heights and IDs of a development world depend on the time.
+        documented = TESTING.partition(f"$ agentworld debug {command}\n")[2].partition("```")[0]
+        parts = re.split(r"\w*…\n|(?<=Block )\d+|(?<=blocks 1 to )\d+", documented)
+        shown = invoke("debug", *words, "lake.py", "-s", "bug.tar").stdout
+        assert len(parts) > 1
+        assert [part for part in parts if part not in shown] == [], shown
+
+    monkeypatch.chdir(tmp_path)
+    script = example(QUICK_START, "catch")
+    Path("lake.py").write_text(script)
+    world = World(["lake.py"], fuel_limit=10_000_000)
+    caught, _ = world.step([world.agent("ada").action("lake.fish", fish=fish) for fish in (3, 500)])
+    world.export("bug.tar")
+    check("3f9a61c2 lake.py", caught.action_id)
+    Path("lake.py").write_text(script.replace('<= state["stock"]', "<= 2").replace("to {state['stock']}", "or 2"))
+    check("--from 1 lake.py", "--from", 1)
 
 
 def test_pruned_block_is_explained(tmp_path):
