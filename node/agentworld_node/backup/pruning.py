@@ -22,7 +22,7 @@ from agentworld_client.bucket.layout import (
     first_on_page,
     verified_page_name,
 )
-from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
+from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore
 from agentworld_client.bucket.progress import silence_timeout
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
@@ -143,14 +143,7 @@ class Pruner:
         Blocks are verified in the bucket and deleted from disk in units of 256, one page of the bucket's block index.
         """
         spec = self.pruned.required_spec()
-        checksums = spec == self.bucket.checksum_required_spec
-        with open_store(
-            spec,
-            self.bucket.secrets,
-            self.ledger.genesis.world_id,
-            checksums=checksums,
-            ca_bundle=self.bucket.ca_bundle,
-        ) as store:
+        with self.bucket.open_for_writing(spec) as store:
             while True:
                 try:
                     async with silence_timeout(CHECK_TIMEOUT_SECONDS):

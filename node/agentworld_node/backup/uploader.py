@@ -237,7 +237,7 @@ class BucketUploader(BucketReader):
             )
 
     async def _upload_remaining(self, spec: ObjectStoreSpec) -> None:
-        with self._open_store(spec) as store:
+        with self.open_for_writing(spec) as store:
             index = await self._choose_index(store)
             if isinstance(index, SegmentIndex):
                 # If all nodes shut down together, the last writer goes first.
@@ -254,7 +254,8 @@ class BucketUploader(BucketReader):
                 while await self._upload_new_blocks(index, spec, at_once=True):
                     pass
 
-    def _open_store(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
+    def open_for_writing(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
+        """Open a bucket with this node's credentials. Uploads include checksums if it has demanded them."""
         checksums = spec == self.checksum_required_spec
         world_id = self.ledger.genesis.world_id
         return open_store(spec, self.secrets, world_id, checksums=checksums, ca_bundle=self.ca_bundle)
@@ -278,7 +279,7 @@ class BucketUploader(BucketReader):
             return self.spec() == spec and self.ca_bundle == ca_bundle
 
         self._urgent = (self.ledger.height, time.monotonic())
-        with self._open_store(spec) as store:
+        with self.open_for_writing(spec) as store:
             # This also reports an unusable bucket if there is nothing to upload yet.
             others = [name for name in await list_worlds(store) if name != self.ledger.genesis_hash]
             self._other_worlds = (spec, tuple(others[:MAX_OTHER_WORLDS]))
