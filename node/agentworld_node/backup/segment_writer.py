@@ -22,7 +22,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import WorldBlock
 from agentworld_core.world.state import read_rules
 from agentworld_node.backup.blob_upload import upload_blobs
-from agentworld_node.ledger.blocks import result_refs
+from agentworld_node.ledger.blocks import block_blob_ids
 from agentworld_node.ledger.ledger import Ledger
 
 SEGMENTS_VERSION = 6
@@ -125,7 +125,7 @@ class SegmentWriter:
         """Return the part of a block that fits into a segment, the ids of its other blobs, and its whole size."""
         block_id, certificate_id = self.ledger.ids_at(height)
         header = decode(WorldBlock, self.ledger.blob(block_id))
-        ids = [block_id, certificate_id, header.action_root, *(ref.blob_hash for ref in result_refs(header))]
+        ids = block_blob_ids(header, block_id=block_id, certificate_id=certificate_id)
         blobs, size = dict[str, bytes](), 0
         for blob_id, blob in zip(ids, self.ledger.each_blob(ids), strict=True):
             if blob is None:

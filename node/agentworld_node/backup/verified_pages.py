@@ -30,7 +30,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
 from agentworld_core.ledger.validate import check_committed
 from agentworld_core.messages import CommitCertificate, WorldBlock
 from agentworld_node.backup.reader import FIELD, RESTORE_OBJECTS
-from agentworld_node.ledger.blocks import result_refs
+from agentworld_node.ledger.blocks import block_blob_ids
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
 
@@ -120,7 +120,7 @@ class VerifiedPages:
         """
         row = Row(*self.ledger.ids_at(height))
         block = decode(WorldBlock, self.ledger.blob(row.block))
-        blob_ids = [row.block, row.certificate, block.action_root, *(link.blob_hash for link in result_refs(block))]
+        blob_ids = block_blob_ids(block, block_id=row.block, certificate_id=row.certificate)
         return row, block, {blob_id: self.ledger.blob(blob_id) for blob_id in blob_ids}
 
     async def _is_valid_certificate(self, row: Row, block: WorldBlock) -> bool:

@@ -16,7 +16,7 @@ from agentworld_core.ledger.validate import check_committed
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.segment_writer import SegmentWriter, find_gaps
 from agentworld_node.backup.verified_pages import divergent_history_error, lost_write_error
-from agentworld_node.ledger.blocks import result_refs
+from agentworld_node.ledger.blocks import block_blob_ids, result_refs
 from agentworld_node.ledger.ledger import Ledger
 
 log = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 def blob_ids_of(bundle: BlockBundle) -> list[str]:
     """Return the content ids of all blobs of a block, except for its snapshot, which a replay can recompute."""
     block, certificate_id = bundle.block, content_id(encode(bundle.certificate))
-    return [block_hash_of(block), certificate_id, block.action_root, *(ref.blob_hash for ref in result_refs(block))]
+    return block_blob_ids(block, block_id=block_hash_of(block), certificate_id=certificate_id)
 
 
 async def verify_segments(ledger: Ledger, store: ObjectStore, *, heights: range) -> dict[str, int]:

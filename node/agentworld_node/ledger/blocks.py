@@ -164,6 +164,11 @@ def block_refs(row: BlockRow, block: WorldBlock) -> list[BlobRef]:
     ]
 
 
+def block_blob_ids(block: WorldBlock, *, block_id: str, certificate_id: str) -> list[str]:
+    """Return the content ids of the blobs in ``block_refs``, in the order in which a backup segment stores them."""
+    return [block_id, certificate_id, block.action_root, *(ref.blob_hash for ref in result_refs(block))]
+
+
 def result_refs(block: WorldBlock) -> list[BlobRef]:
     """Return references to the blobs that a block's execution produced: journal, event segments and receipts."""
     return [
