@@ -23,7 +23,7 @@ SMALL_BLOB_BYTES = 32 * 1024
 SCAN_BATCH_SIZE = 64
 
 
-def blob_ids_of(ledger: Ledger, first: int, last: int) -> list[str]:
+def list_blobs_to_upload(ledger: Ledger, first: int, last: int) -> list[str]:
     """Return the content ids of all blobs of the blocks ``first`` to ``last``, including the genesis for block 1.
 
     The list is rotated by a random offset, so that nodes that upload the same blocks share the work.

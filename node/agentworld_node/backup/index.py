@@ -32,7 +32,7 @@ from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.planning.node_config import SealedKeys
-from agentworld_node.backup.blob_upload import blob_ids_of, scan_missing_blobs, upload_blobs
+from agentworld_node.backup.blob_upload import list_blobs_to_upload, scan_missing_blobs, upload_blobs
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
@@ -95,7 +95,7 @@ class BucketIndex:
     async def upload_through(self, newest: int) -> None:
         """Upload the next blocks, up to ``newest`` or the end of a page, and then add them to the index."""
         last = min(last_on_page(self.height + 1), newest)
-        blob_ids = await asyncio.to_thread(blob_ids_of, self.ledger, self.height + 1, last)
+        blob_ids = await asyncio.to_thread(list_blobs_to_upload, self.ledger, self.height + 1, last)
         await upload_blobs(self.ledger, blob_ids, self._put_blob)
         await self.append_through(last)
 
