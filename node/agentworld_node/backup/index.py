@@ -69,6 +69,8 @@ class BucketIndex:
     """A height below ``height`` from which the bucket has lost blocks, or 0 if no loss is known."""
     needs_scan: bool = False
     """Whether there is a sign that the bucket has lost objects since the last scan started."""
+    has_rival: bool = False
+    """Whether the last append found that another node had written a segment with some of the same blocks."""
     on_progress: Callable[[], None] = lambda: None
     """Called whenever the bucket has accepted a part of a long upload."""
     _uploaded_documents: set[str] = dataclasses.field(default_factory=set)
@@ -83,6 +85,9 @@ class BucketIndex:
         if self.height:
             # Blocks form a hash chain, so if the last page that we share matches, all earlier pages match too.
             await self._read_and_compare_page(self.height, self.ledger.height)
+
+    async def refresh(self) -> None:
+        """Learn which blocks other nodes have written. Index pages need no request, because an append reads them."""
 
     async def _count_rows(self) -> int:
         """Return the height up to which the index pages have no gap."""

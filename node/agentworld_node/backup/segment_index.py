@@ -48,9 +48,6 @@ MAX_SCANNED_BLOCKS = 256
 class SegmentIndex(BucketIndex):
     """Continues the bucket's chain with segments, after the index pages that it may have from an older protocol."""
 
-    has_rival: bool = False
-    """Whether the last append found that another node had written some of the same blocks."""
-
     def __post_init__(self) -> None:
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
         self._has_head = False

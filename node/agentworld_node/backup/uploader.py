@@ -351,7 +351,7 @@ class BucketUploader(BucketReader):
         if not index.can_append:
             await index.load()  # other nodes may have closed the gap below our first block
         height, newest = index.height, self.ledger.height
-        if isinstance(index, SegmentIndex) and is_due() and self._turn.looks_first:
+        if is_due() and self._turn.looks_first:
             await index.refresh()
             if index.height > height:
                 self._turn = _draw_turn(streak=0)
@@ -361,7 +361,7 @@ class BucketUploader(BucketReader):
             page_end = first_on_page(newest) - 1
             rest_waits = not at_once and index.height < page_end and self._seconds_until_due(index, page_end) > 0
             await index.upload_through(page_end if rest_waits else newest)
-            if isinstance(index, SegmentIndex) and index.has_rival:
+            if index.has_rival:
                 streak = min(streak, 1)  # look first next time, or two settled writers would both store every block
             self._turn = _draw_turn(streak=streak)
         self._report(index, spec)
