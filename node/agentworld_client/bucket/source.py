@@ -6,36 +6,18 @@ import asyncio
 import re
 from collections.abc import Sequence
 
-from agentworld_client.bucket.block_segment import (
-    MAX_SEGMENT_BYTES,
-    PackedBlock,
-    compressed_limit,
-    decompress,
-    packed_size,
-)
-from agentworld_client.bucket.layout import (
-    DAMAGED_OBJECT_REMEDY,
-    PAGE_ROWS,
-    ROW_BYTES,
-    Row,
-    blob_name,
-    compressed_blob_name,
-    first_on_page,
-    head_name,
-    last_on_page,
-    page_name,
-    read_page,
-    segment_folder,
-)
+from agentworld_client.bucket.blob_reader import BlobReader
+from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES, PackedBlock, packed_size
+from agentworld_client.bucket.layout import Row, last_on_page, segment_folder
 from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore
+from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.source import Tip
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT, decode
-from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound, TooLarge
-from agentworld_core.hashing import content_id
+from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TooLarge
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import (
@@ -120,10 +102,10 @@ class BucketSource:
         self._store = store
         self.genesis_hash = genesis_hash
         self._up_to = up_to
-        self._page: tuple[int, list[Row]] = (0, [])
+        self._pages = PageReader(store, genesis_hash)
+        self._separate_blobs = BlobReader(store, genesis_hash)
         self.segments = SegmentReader(store, genesis_hash)
         self._next_height = 0  # a call of `blocks` that starts here continues the previous one
-        self._expects_compressed = False
 
     async def genesis(self) -> Genesis:
         """Return the genesis document."""
@@ -159,20 +141,8 @@ class BucketSource:
         head = await self.segments.head()
         height = await self.segments.last_height()
         if head is None or height < head.height:
-            height = max(height, await self._last_row_height())
+            height = max(height, await self._pages.last_height(await self._list("blocks")))
         return height, 0 if head is None else head.height
-
-    async def _last_row_height(self) -> int:
-        """Return the height at which the index pages end, or 0 if there are none."""
-        names = [name for name in await self._list("blocks") if name != head_name(self.genesis_hash)]
-        last_page = max((name for name in names if name.rpartition("/")[2].isdecimal()), default=None)
-        if last_page is None:
-            return 0
-        self._page, first = (0, []), first_on_page(int(last_page.rpartition("/")[2]))
-        rows = await self._rows(first)
-        if not rows:
-            raise InvalidField("is an empty block index", field=last_page, remedy=DAMAGED_OBJECT_REMEDY)
-        return first + len(rows) - 1
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
         """Return up to ``limit`` consecutive blocks from height ``start``, stopping at the end of a page.
@@ -222,7 +192,7 @@ class BucketSource:
         try:
             return await self.segments.blocks(start, read_ahead=read_ahead)
         except UNREADABLE:
-            if len(await self._rows(start)) > start - first_on_page(start):
+            if await self._pages.rows(start):
                 return ()
             raise
 
@@ -237,7 +207,7 @@ class BucketSource:
         return BlockBundle(block, decode(ActionBatch, batch, limit=BATCH_LIMIT), certificate), size
 
     async def _blocks_from_rows(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
-        rows = (await self._rows(start))[(start - 1) % PAGE_ROWS :][:limit]
+        rows = (await self._pages.rows(start))[:limit]
         bundles, size, count = list[BlockBundle](), 0, MAX_PARALLEL_DOWNLOADS
         while rows and size < MAX_RESULT_BYTES:
             results = await asyncio.gather(*map(self._bundle, rows[:count]))
@@ -261,7 +231,7 @@ class BucketSource:
         """Return the hash of the block at a height, or None if it is beyond the latest block."""
         if packed := await self._packed_blocks(height):
             return packed[0].block_id
-        rows = (await self._rows(height))[(height - 1) % PAGE_ROWS :]
+        rows = await self._pages.rows(height)
         return rows[0].block if rows else None
 
     async def header(self, height: int) -> WorldBlock:
@@ -296,33 +266,7 @@ class BucketSource:
             if len(data) > limit:
                 raise TooLarge(f"exceeds the limit of {limit} bytes", field="blob", value=content_hash)
             return data
-        order, damage = (self._expects_compressed, not self._expects_compressed), None
-        for is_compressed in order:
-            try:
-                data = await self._separate_blob(content_hash, limit, is_compressed=is_compressed)
-            except HashMismatch as error:
-                damage = error  # an upgraded world may have the blob under both names
-            if data is not None:
-                self._expects_compressed = is_compressed
-                return data
-        name, other_name = (self._blob_name(content_hash, is_compressed=is_compressed) for is_compressed in order)
-        raise damage or NotFound(f"object not found in the bucket, nor is {other_name}", field=name)
-
-    def _blob_name(self, content_hash: str, *, is_compressed: bool) -> str:
-        return compressed_blob_name(self.genesis_hash, content_hash) if is_compressed else blob_name(content_hash)
-
-    async def _separate_blob(self, content_hash: str, limit: int, *, is_compressed: bool) -> bytes | None:
-        """Download and verify a blob that has an object of its own. Return None if the object does not exist."""
-        name = self._blob_name(content_hash, is_compressed=is_compressed)
-        data = await self._store.get(name, limit=compressed_limit(limit) if is_compressed else limit)
-        if data is None:
-            return None
-        if is_compressed:
-            data = await asyncio.to_thread(decompress, data, name, limit=limit)
-        if await asyncio.to_thread(content_id, data) != content_hash:
-            remedy = "remove this object from the bucket; nodes that have a copy will upload it again"
-            raise HashMismatch("is corrupt: its content does not match the hash in its name", field=name, remedy=remedy)
-        return data
+        return await self._separate_blobs.read(content_hash, limit=limit)
 
     # Documents that cannot be derived from the blocks.
 
@@ -364,16 +308,6 @@ class BucketSource:
                 )
             documents |= {name: data for name, data in zip(batch, contents, strict=True) if data is not None}
         return dict(sorted(documents.items()))
-
-    async def _rows(self, height: int) -> list[Row]:
-        """Return the rows of the index page that contains ``height``.
-
-        Only a full page is reused, as others can grow.
-        """
-        first, name = first_on_page(height), page_name(self.genesis_hash, height)
-        if self._page[0] != first or len(self._page[1]) < PAGE_ROWS:
-            self._page = first, read_page(await self._store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
-        return self._page[1]
 
     async def _bundle(self, row: Row) -> tuple[BlockBundle, int]:
         """Download a block with its batch and certificate, and return the bundle and its size in bytes."""

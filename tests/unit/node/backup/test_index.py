@@ -9,7 +9,7 @@ import pytest
 from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.bucket import layout
+from agentworld_client.bucket import layout, page_reader
 from agentworld_client.bucket import source as bucket_source
 from agentworld_client.bucket.layout import ROW_BYTES, page_name, read_page
 from agentworld_client.bucket.object_store import ObjectStore
@@ -29,7 +29,7 @@ GENESIS = "ab" * 32
 
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (layout, bucket_index, bucket_source):
+    for module in (layout, bucket_index, page_reader):
         monkeypatch.setattr(module, "PAGE_ROWS", 4)
     monkeypatch.setattr(bucket_index, "READ_BACK_DELAY_SECONDS", 0.01)
 

@@ -16,7 +16,7 @@ from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.bucket import layout, segment_reader, source
+from agentworld_client.bucket import layout, page_reader, segment_reader, source
 from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
@@ -52,7 +52,7 @@ both_layouts = pytest.mark.parametrize("alone", [OBJECTS, SEGMENTS], indirect=Tr
 
 
 def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (layout, source, segment_reader, index, segment_index, pruning, pruned_history, verified_pages):
+    for module in (layout, page_reader, segment_reader, index, segment_index, pruning, pruned_history, verified_pages):
         monkeypatch.setattr(module, "PAGE_ROWS", PAGE)
 
 

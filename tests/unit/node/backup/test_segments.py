@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.bucket import block_segment, layout, segment_reader, source
+from agentworld_client.bucket import block_segment, layout, page_reader, segment_reader
 from agentworld_client.bucket.block_segment import DamagedObject
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
@@ -121,7 +121,7 @@ def ledgers() -> Iterator[dict[object, Ledger]]:
 def bucket(
     tmp_path_factory: pytest.TempPathFactory, ledgers: dict[object, Ledger], monkeypatch: pytest.MonkeyPatch
 ) -> Bucket:
-    for module in (layout, source, segment_reader, index, segment_index):
+    for module in (layout, page_reader, segment_reader, index, segment_index):
         monkeypatch.setattr(module, "PAGE_ROWS", 8)
     monkeypatch.setattr(index, "READ_BACK_DELAY_SECONDS", 0)
     return Bucket(tmp_path_factory.mktemp("ledgers"), ledgers)
