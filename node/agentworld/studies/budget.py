@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-import numbers
 from collections.abc import Iterable, Mapping
 
+from agentworld_client.mcp.usage import cost_in_millionths, find_prices, is_amount
 from agentworld_core.errors import InvalidField
 
 Prices = Mapping[str, tuple[float, float]]
@@ -28,8 +28,7 @@ class Budget:
             return
         self._tokens += usage["input_tokens"] + usage["output_tokens"]
         if self.prices is not None:
-            read, written = self.prices[model]
-            self._millionths += read * usage["input_tokens"] + written * usage["output_tokens"]
+            self._millionths += cost_in_millionths(usage, self.prices[model])
 
     @property
     def tokens(self) -> int | None:
@@ -57,21 +56,16 @@ class Budget:
         return f"{self.tokens:,} tokens" if self.cost is None else f"{self.tokens:,} tokens, cost {self.cost:.4f}"
 
 
-def _is_amount(value: object) -> bool:
-    return isinstance(value, numbers.Real) and 0 <= float(value) < math.inf
-
-
 def _parse_limit(limit: float | None, field: str) -> float | None:
     if limit is None or limit == math.inf:
         return None
-    if not _is_amount(limit):
+    if not is_amount(limit):
         raise InvalidField("must be a number of at least 0", field=field, value=limit)
     return float(limit)
 
 
 def _parse_prices(prices: object, model: str) -> tuple[float, float]:
-    match prices.get(model) if isinstance(prices, Mapping) else None:
-        case (read, written) if _is_amount(read) and _is_amount(written):
-            return float(read), float(written)
+    if pair := find_prices(prices, model):
+        return pair
     remedy = f"pass those of a million input and output tokens: --prices 0.15 0.60, or {{{model!r}: (0.15, 0.60)}}"
     raise InvalidField(f"are missing or invalid for the model {model}", field="prices", remedy=remedy)

@@ -22,7 +22,6 @@ __all__ = ["usage_table"]
 
 _OUTCOMES = ("acted", "abstained", *FAILURES)
 _COUNTS = ("turns", *_OUTCOMES, "input_tokens", "output_tokens", "turns_without_usage", "calls_without_note")
-_TOKENS_PER_PRICE = 1_000_000
 
 
 class _Turn:
@@ -140,12 +139,29 @@ def _outcome_of_call(entry: Mapping[str, Any]) -> str | None:
     return "error" if entry.get("failure") == PAUSED else entry.get("failure")
 
 
+def is_amount(value: object) -> bool:
+    """Return whether a price or a budget is a finite number of at least 0."""
+    return isinstance(value, numbers.Real) and 0 <= float(value) < math.inf
+
+
+def find_prices(prices: object, model: str) -> tuple[float, float] | None:
+    """Return a model's prices for a million input and output tokens, or None if they are missing or invalid."""
+    match prices.get(model) if isinstance(prices, Mapping) else None:
+        case (read, written) if is_amount(read) and is_amount(written):
+            return float(read), float(written)
+    return None
+
+
+def cost_in_millionths(usage: Mapping[str, int], prices: tuple[float, float]) -> float:
+    """Return the cost of the tokens in ``usage``. In this unit, costs add up exactly if the prices are whole."""
+    return usage["input_tokens"] * prices[0] + usage["output_tokens"] * prices[1]
+
+
 def _cost_of(row: Mapping[str, Any], prices: object) -> float:
     if not row["input_tokens"] and not row["output_tokens"]:
         return 0.0
-    remedy = f"pass the prices of a million input and output tokens, as in {{{row['model']!r}: (0.15, 0.60)}}"
-    pair: Any = prices.get(row["model"]) if isinstance(prices, Mapping) else None
-    is_pair = isinstance(pair, tuple | list) and len(pair) == 2
-    if not is_pair or not all(isinstance(price, numbers.Real) and 0 <= float(price) < math.inf for price in pair):
+    pair = find_prices(prices, row["model"])
+    if pair is None:
+        remedy = f"pass the prices of a million input and output tokens, as in {{{row['model']!r}: (0.15, 0.60)}}"
         raise InvalidField(f"has no pair of prices for the model {row['model']!r}", field="prices", remedy=remedy)
-    return float(row["input_tokens"] * pair[0] + row["output_tokens"] * pair[1]) / _TOKENS_PER_PRICE
+    return cost_in_millionths(row, pair) / 1_000_000
