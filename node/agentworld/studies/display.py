@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from typing import Any, TextIO
 
 from agentworld.progress import progress_bar
+from agentworld_core.terminal import printable
 
 
 class Display:
@@ -38,8 +39,8 @@ class Display:
     def show_turn(self, number: int, agent: str, *, summary: str) -> None:
         """Print one line about a turn."""
         if self._verbose:
-            printable = "".join(filter(str.isprintable, " ".join(summary.split())))
-            self._write(f"round {number}, {agent}: {printable:.200}", sys.stdout)
+            line = printable(" ".join(summary.split()))
+            self._write(f"round {number}, {agent}: {line:.200}", sys.stdout)
 
     def _write(self, line: str, stream: TextIO) -> None:
         encoding = stream.encoding or "utf-8"

@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import sys
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from agentworld.experiments import batch_run
 from agentworld.gateway import MemoryGateway
 from agentworld.studies import Study, StudyDiffers, StudyStopped
+from agentworld.studies.display import Display
 from agentworld.world import RuleFailed, World
 from agentworld_core.errors import AgentWorldError, InvalidField
 from tests.model_api import completion
@@ -187,6 +189,12 @@ def test_unknown_usage_does_not_disable_a_budget(study, tmp_path):
         study.run(tmp_path, Scripted(wrap=str), token_budget=10**9)
     result = study.run(tmp_path, Scripted(wrap=str), prices=PRICES)
     assert (result.tokens, result.cost) == (None, None)
+
+
+def test_an_answer_is_printed_on_one_line_without_control_characters(capsys):
+    with closing(Display(1, verbose=True)) as display:
+        display.show_turn(1, "ada", summary="I\n roll\x1b[2J")
+    assert capsys.readouterr().out == "round 1, ada: I roll\\x1b[2J\n"
 
 
 def test_a_finished_study_can_get_more_rounds(study, resume, tmp_path):
