@@ -25,7 +25,7 @@ MAX_COUNTED_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(eq=False, kw_only=True)
-class Transfer:
+class PeerTransfer:
     """The progress of one request to one peer, as seen from the bytes that arrive on the peer's connection."""
 
     peer_id: str
@@ -71,7 +71,7 @@ class Transfer:
             return waited_ms >= TRIAL_AFTER_MS
         return self.rate * SLOWNESS_FACTOR < rival_rate
 
-    def is_redundant(self, earlier: Transfer) -> bool:
+    def is_redundant(self, earlier: PeerTransfer) -> bool:
         """Return whether this transfer should be canceled, because it is not clearly faster than an earlier one."""
         if self.rate is None or earlier.rate is None:
             return False

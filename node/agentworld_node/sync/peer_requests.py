@@ -22,7 +22,7 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, WrongWorld
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.transfer import Transfer
+from agentworld_core.transfer import PeerTransfer
 from agentworld_node.network.interface import Network, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import start_shared_task
@@ -42,7 +42,7 @@ T = TypeVar("T")
 ResponseHandler = Callable[[str, bytes], Awaitable[T]]
 Send = Callable[..., Awaitable[bytes]]
 """A function that sends a request to one peer, with the signature of ``Network.request``."""
-_Pending = dict[asyncio.Task[bytes], Transfer]
+_Pending = dict[asyncio.Task[bytes], PeerTransfer]
 
 
 @dataclass(eq=False)
@@ -100,7 +100,9 @@ class PeerRequester:
                 if not candidates and not pending:
                     break
                 if rivals := self._rivals(candidates, protocol, pending.values()):
-                    transfer = Transfer(peer_id=self._best_peer(rivals, protocol, preferred), started_ms=monotonic_ms())
+                    transfer = PeerTransfer(
+                        peer_id=self._best_peer(rivals, protocol, preferred), started_ms=monotonic_ms()
+                    )
                     tried.add(transfer.peer_id)
                     pending[self._start_request(transfer, protocol, payload, seconds, send)] = transfer
                 done, _ = await asyncio.wait(pending, timeout=OBSERVE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
@@ -129,7 +131,7 @@ class PeerRequester:
             self._note_failure(protocol, failure)
         raise failure
 
-    def _rivals(self, candidates: Sequence[str], protocol: str, transfers: Collection[Transfer]) -> list[str]:
+    def _rivals(self, candidates: Sequence[str], protocol: str, transfers: Collection[PeerTransfer]) -> list[str]:
         """Return the candidates that are worth asking in addition to the transfers in progress."""
         now = monotonic_ms()
         return [
@@ -141,7 +143,7 @@ class PeerRequester:
             )
         ]
 
-    def _is_overdue(self, transfer: Transfer, protocol: str, *, rival_rate: int | None, copies: int = 1) -> bool:
+    def _is_overdue(self, transfer: PeerTransfer, protocol: str, *, rival_rate: int | None, copies: int = 1) -> bool:
         """Return whether a transfer is late or slow. We wait longer with each of the ``copies`` of its request."""
         now, patience_ms = monotonic_ms(), self.scores.timeout_ms(transfer.peer_id, protocol) * copies
         if not transfer.is_overdue(now, patience_ms=patience_ms, rival_rate=rival_rate):
@@ -151,7 +153,7 @@ class PeerRequester:
         round_trip_ms = 0 if link is None else min(link.round_trip_ms or 0, MAX_ROUND_TRIP_MS)
         return now - transfer.started_ms >= 2 * round_trip_ms
 
-    def _observe(self, transfers: Collection[Transfer]) -> None:
+    def _observe(self, transfers: Collection[PeerTransfer]) -> None:
         """Update the progress of the transfers, and record their rates in the scores."""
         now, links = monotonic_ms(), self.network.links()
         for transfer in transfers:
@@ -163,7 +165,7 @@ class PeerRequester:
     @staticmethod
     def _cancel_redundant(pending: _Pending) -> set[str]:
         """Cancel the requests that only compete with an earlier one for the link, and return their peers."""
-        kept, canceled_peers = list[Transfer](), set[str]()
+        kept, canceled_peers = list[PeerTransfer](), set[str]()
         for request, transfer in list(pending.items()):
             if any(map(transfer.is_redundant, kept)):
                 del pending[request]
@@ -173,13 +175,13 @@ class PeerRequester:
                 kept.append(transfer)
         return canceled_peers
 
-    def _penalize_if_overdue(self, transfer: Transfer, protocol: str, asked_peers: Collection[str]) -> None:
+    def _penalize_if_overdue(self, transfer: PeerTransfer, protocol: str, asked_peers: Collection[str]) -> None:
         """Back off from the peer of a canceled request if it was late, or much slower than another that was asked."""
         best_rate = max((self.scores.rate(peer_id, monotonic_ms()) or 0 for peer_id in asked_peers), default=0)
         if self._is_overdue(transfer, protocol, rival_rate=best_rate):
             self._record_failure(transfer, protocol, f"responded to {protocol} more slowly than usual")
 
-    def _record_failure(self, transfer: Transfer, protocol: str, reason: str) -> None:
+    def _record_failure(self, transfer: PeerTransfer, protocol: str, reason: str) -> None:
         self.scores.record_failure(
             transfer.peer_id, protocol, monotonic_ms(), waited_ms=_latency_ms(transfer), why=reason
         )
@@ -211,7 +213,7 @@ class PeerRequester:
         return min(peers, key=rank)
 
     def _start_request(
-        self, transfer: Transfer, protocol: str, payload: bytes, seconds: float, send: Send
+        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, send: Send
     ) -> asyncio.Task[bytes]:
         """Start a request to one peer as a task, and count it as in flight until the task is done."""
 
@@ -225,7 +227,7 @@ class PeerRequester:
         return request
 
     async def _send_request(
-        self, transfer: Transfer, protocol: str, payload: bytes, seconds: float, send: Send
+        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, send: Send
     ) -> bytes:
         """Send a request to one peer, record its speed or failure in the scores, and return the response."""
         try:
@@ -289,7 +291,7 @@ def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit
     return request
 
 
-def _latency_ms(transfer: Transfer) -> int:
+def _latency_ms(transfer: PeerTransfer) -> int:
     """Return the time until a response began to arrive, or the time so far if no part of it was seen."""
     return monotonic_ms() - transfer.started_ms if transfer.latency_ms is None else transfer.latency_ms
 
