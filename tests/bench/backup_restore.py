@@ -137,8 +137,9 @@ def compare_restores(ours: FilledBucket, theirs: FilledBucket, work_dir: Path) -
         shared = {"id": "backup", "peer": theirs.version.name}
         times = {"ours": seconds, "theirs": their_seconds, "ratios": [their_seconds / seconds]}
         shares = {"ours": 100 * cpu_seconds / seconds, "theirs": 100 * their_cpu_seconds / their_seconds}
+        goal = {"goal": 10, "cpu_percent": shares["ours"]}
         results += [
-            Result(case=f"{case}: time to {command}", unit="s", quantity="time", goal=10, **times, **shared),
+            Result(case=f"{case}: time to {command}", unit="s", quantity="time", **goal, **times, **shared),
             Result(case=f"{case}: CPU used to {command}", unit="% of a core", **shares, **shared),
         ]
     return results

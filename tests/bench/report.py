@@ -24,6 +24,8 @@ VERSION = re.compile(r"(?<=agent-world )\d[\w.+]*\w")
 ROW = re.compile(r"\| `(?P<subject>\w+)`(?: \((?P<version>[^)]+)\))? (?P<rest>\| (?P<scenario>[^:|]*).*)")
 VERSION_NOTE = "A row that was measured with another version has that version beside its subject."
 RATE, CPU_TIME, LATENCY = "rate", "CPU time", "latency"
+CPU_BOUND_PERCENT = 90
+"""A command that uses this much of a core is limited by its CPU time."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,6 +36,8 @@ class Result:
     the higher rate, or the lower CPU time or latency. ``goal`` is the lowest median ratio that we aim for. A row
     without ratios may have a ``limit`` instead, the highest figure that we aim for. The README repeats the ``headline``
     rows, without their ranges. Goals and limits appear only in the benchmark's output and in bench.json.
+
+    Set ``cpu_percent``, our use of a core, only if the goal is "this ratio, or limited by our CPU time".
 
     ``case`` has the form "scenario: figure". A ``partial`` result comes from a run of only some of its subject's
     scenarios, so the rows of the others stay in the table.
@@ -49,6 +53,7 @@ class Result:
     ratios: Sequence[float] = ()
     quantity: str = RATE
     goal: float | None = None
+    cpu_percent: float = 0.0
     limit: float | None = None
     error: str = ""
     partial: bool = False
@@ -78,7 +83,7 @@ def _to_json(result: Result, machine: str) -> dict[str, object]:
         first = ratio = third = result.ratios[0]
         if len(result.ratios) > 1:
             first, ratio, third = statistics.quantiles(result.ratios, n=4, method="inclusive")
-        met = None if result.goal is None else ratio >= result.goal
+        met = None if result.goal is None else (ratio >= result.goal or result.cpu_percent >= CPU_BOUND_PERCENT)
     elif result.limit is not None:
         met = result.ours <= result.limit
     return {
@@ -151,6 +156,8 @@ def _describe_comparison(result: Result) -> str:
     if result.goal is None:
         return text
     goal = f"{'at least' if is_rate else 'at most'} {to_multiple(result.goal):g}"
+    if ratio < result.goal and result.cpu_percent >= CPU_BOUND_PERCENT:
+        return f"{text}; not {goal}, but meets the goal by being CPU-bound ({result.cpu_percent:.0f}% of a core)"
     return f"{text}; {'meets' if ratio >= result.goal else 'misses'} the goal of {goal}"
 
 

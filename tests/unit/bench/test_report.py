@@ -64,6 +64,17 @@ def test_users_see_losses_but_no_goal_overhead_or_earlier_release(root: Path) ->
     assert "| Overhead: load | 5 MB | agent-world 0.2.0: 10 MB |" in read_generated(root / PAGE)
 
 
+@pytest.mark.parametrize(
+    ("ratio", "cpu_percent", "verdict"),
+    [(20, 50, "meets the goal of"), (5, 95, "not at most 0.1, but meets"), (5, 89, "misses the goal of")],
+)
+def test_a_goal_may_accept_a_cpu_bound_run(tmp_path: Path, ratio: int, cpu_percent: int, verdict: str) -> None:
+    row = replace(TOWN, theirs=1, quantity="time", ratios=[ratio], goal=10, cpu_percent=cpu_percent)
+    write_json([row], "machine A", tmp_path / "bench.json")
+    assert verdict in format_row(row)
+    assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] == ("meets" in verdict)
+
+
 def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) -> None:
     row = Result(
         id="town", case="rate", ours=5, theirs=10, unit="Hz", peer="peer", ratios=[0.4, 0.5, 0.6], goal=1, headline=True
