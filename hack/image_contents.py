@@ -2,8 +2,8 @@
 
 Usage: hack/image_contents.py IMAGE.tar >IMAGE.cdx.json
 
-The script reads the image archive directly. It lists the Debian, conda and Python packages, and the components that
-the Python packages declare in their own SBOMs.
+The script reads the image archive directly. It lists the interpreter, the Debian, conda and Python packages, and the
+components that the Python packages declare in their own SBOMs.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any
 Component = dict[str, Any]
 METADATA_PATH = re.compile(
     r"var/lib/dpkg/status(\.d/.*)?|.*\.dist-info/(METADATA|sboms/.*\.json)|.*/conda-meta/.*\.json"
+    r"|usr/local/include/python[^/]*/patchlevel\.h"  # The official Python image's interpreter is not a package.
 )
 
 
@@ -54,6 +55,10 @@ def components(files: dict[str, bytes]) -> list[Component]:
     """Return a CycloneDX component for each package that the metadata files describe."""
     packages: list[Component] = []
     for path, data in files.items():
+        if path.endswith("/patchlevel.h"):
+            (version,) = re.findall(r'#define\s+PY_VERSION\s+"(.+)"', data.decode())
+            packages.append(_component("python", version, f"pkg:generic/python@{version}"))
+            continue
         if "/conda-meta/" in path:
             record = json.loads(data)
             name, version = record["name"], record["version"]

@@ -27,6 +27,7 @@ def test_components_include_debian_python_and_bundled_packages_but_not_deleted_o
     base = tar(
         {
             "var/lib/dpkg/status": "Package: libc6\nVersion: 2.36-9\n\nPackage: gone\nVersion: 1\n",
+            "usr/local/include/python3.15/patchlevel.h": '#define PY_VERSION     "3.15.2"\n#define PY_VERSION_HEX 1\n',
             "opt/python/conda-meta/python-3.15.1-0.json": '{"name": "python", "version": "3.15.1"}',
             f"{site}/pip-1.0.dist-info/METADATA": "Name: pip\nVersion: 1.0\n",
             f"{site}/old-1.0.dist-info/METADATA": "Name: old\nVersion: 1.0\n",
@@ -47,5 +48,6 @@ def test_components_include_debian_python_and_bundled_packages_but_not_deleted_o
         "pkg:conda/python@3.15.1",
         "pkg:deb/debian/libc6@2.36-9",
         "pkg:generic/openssl@4.0",
+        "pkg:generic/python@3.15.2",
         "pkg:pypi/cryptography@50.0",
     ]
