@@ -34,6 +34,15 @@ jobs:
           .venv/bin/python -c 'import agentworld_native'
       - run: hack/release images
         if: runner.os == 'Linux'
+      - name: Check that the images start, because no other workflow runs them on arm64
+        if: runner.os == 'Linux'
+        run: |
+          run() { docker run --rm --pull never --network none --read-only --tmpfs /tmp "$@"; }
+          version=${GITHUB_REF_NAME#v}
+          run "localhost/agent-world/operator:$version" --version
+          run "localhost/agent-world/node:$version" version
+          run --entrypoint python "localhost/agent-world/node:$version" \
+            -c 'import agentworld_native, agentworld_node.node, wasmtime'
       - uses: actions/upload-artifact@v6
         with:
           name: build-${{ matrix.runner }}

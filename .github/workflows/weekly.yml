@@ -47,10 +47,11 @@ jobs:
       - uses: ./.github/actions/prepare
       - run: make lock ARGS=--upgrade
       - run: git diff -- requirements >"$RUNNER_TEMP/locks.patch"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: locks
           path: ${{ runner.temp }}/locks.patch
+          overwrite: true
       # A pull request that a workflow opens starts no other workflow, so its checks run here.
       - run: make check
 
@@ -64,7 +65,7 @@ jobs:
       pull-requests: write
     steps:
       - uses: actions/checkout@v6
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: locks
           path: ${{ runner.temp }}
