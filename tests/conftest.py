@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -44,6 +45,10 @@ for _name in (
     "KUBERNETES_SERVICE_HOST",  # In a pod, the operator would connect to the real API server instead of a test server.
 ):
     os.environ.pop(_name, None)
+
+# A script's background job starts with SIGINT ignored. The processes that tests interrupt would inherit that.
+if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # The timeout of a test in seconds, by directory. It ends a hang with a traceback and is not a performance check.
 TIME_LIMITS = {

@@ -227,15 +227,6 @@ def test_deleted_lock_file_is_recreated_on_the_next_acquisition(tmp_path: Path) 
             assert path.exists()
 
 
-@pytest.fixture
-def interruptible() -> Iterator[None]:
-    """Make SIGINT raise KeyboardInterrupt, as in a terminal. A process started in the background ignores SIGINT."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
-
-
-@pytest.mark.usefixtures("interruptible")
 def test_interrupt_is_deferred_until_the_uninterrupted_block_ends() -> None:
     ended: list[str] = []
     with pytest.raises(KeyboardInterrupt):
@@ -252,7 +243,6 @@ def interrupted_while_holding(ended: list[str]) -> None:
     ended.append("what follows")
 
 
-@pytest.mark.usefixtures("interruptible")
 def test_run_in_parallel_waits_for_its_threads_when_interrupted_while_starting_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -101,9 +101,7 @@ def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str], text_snap
 
 async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path) -> None:
     ours, its = pty.openpty()
-    # a background job starts with SIGINT ignored
-    script = "import signal\nsignal.signal(2, signal.default_int_handler)\n"
-    script += "from agentworld.world import World\nworld = World()\nworld.show()\nworld.agent('ada')"
+    script = "from agentworld.world import World\nworld = World()\nworld.show()\nworld.agent('ada')"
     env = {**os.environ, "TMPDIR": str(tmp_path)}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", script, stdin=its, stdout=its, stderr=asyncio.subprocess.PIPE, env=env

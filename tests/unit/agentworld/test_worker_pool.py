@@ -27,9 +27,7 @@ def model(seed, fate, log):
     return {"attempt": attempt}
 """
 BUSY_PARENT = """
-import signal
 from agentworld.sweeps.pool import WorkerPool
-signal.signal(signal.SIGINT, signal.default_int_handler)
 with WorkerPool(1) as pool:
     pool.submit(exec, "print('busy', flush=True); sum(range(10**18))").result()  # sum never releases the lock
 """
