@@ -31,6 +31,7 @@ from agentworld_client.submit import Agent
 from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
+from agentworld_core.ordering.mempool import LIGHT_ACTIONS
 from agentworld_node.api.connections import MAX_CONNECTIONS
 from agentworld_node.api.limits import (
     MAX_AGENT_STREAMS,
@@ -145,19 +146,21 @@ def paused(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-async def fill_mempool(port: int, actor: Agent) -> list[str]:
-    """Submit large actions until the mempool refuses one, and return the ids of the accepted ones."""
+async def fill_mempool(port: int, fillers: list[Agent]) -> list[str]:
+    """Submit large actions, and return their ids.
+
+    Each agent has its own address and few actions. The gateway refuses heavier clients when its links are full.
+    """
     url, headers = f"http://127.0.0.1:{port}/v1/actions", {"Content-Type": "application/cbor"}
     accepted: list[str] = []
-    async with aiohttp.ClientSession() as session:
-        while len(accepted) < MEMPOOL_ACTIONS:
-            # The object exists, so the action does not grow the state.
-            action = actor.act("object.create", {"object_id": "o0", "data": OBJECT_DATA["text"]})
-            async with session.post(url, data=encode(action), headers=headers) as response:
-                if not response.ok:
-                    assert len(accepted) > MEMPOOL_ACTIONS * 7 // 8, await response.text()
-                    break
-            accepted.append(action.action_id)
+    for number, filler in enumerate(fillers, 1):
+        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))) as session:
+            for _ in range(LIGHT_ACTIONS):
+                # The object exists, so the action does not grow the state.
+                action = filler.act("object.create", {"object_id": "o0", "data": OBJECT_DATA["text"]})
+                async with session.post(url, data=encode(action), headers=headers) as response:
+                    assert response.ok, await response.text()
+                accepted.append(action.action_id)
     return accepted
 
 
@@ -169,21 +172,21 @@ async def is_committed(port: int, action_id: str) -> bool:
 
 async def measure(folder: Path, data: Any) -> int:
     """Return the peak resident memory of the gateway in MiB."""
-    # Without a limit for each source, one address can fill the mempool.
-    mempool = {"maxActions": MEMPOOL_ACTIONS, "maxPerActor": MEMPOOL_ACTIONS, "maxPerSource": 0}
+    # Without a limit for each source, the validator takes all of the gateway's actions.
+    mempool = {"maxActions": MEMPOOL_ACTIONS, "maxPerSource": 0}
     async with LocalWorld(folder, world(1, genesis={"maxStateBytes": MAX_STATE_BYTES}, mempool=mempool)) as running:
         await running.up()
         pid = running.note_processes()[GATEWAY]
         port = http_port(running, GATEWAY)
-        (actor, filler), numbers = agents(2), count()
+        (actor, *fillers), numbers = agents(1 + MEMPOOL_ACTIONS // LIGHT_ACTIONS), count()
         async with running.client(GATEWAY) as client:
-            await client.submit(registrations([actor, filler]), wait=True)
+            await client.submit(registrations([actor, *fillers]), wait=True)
         for _ in range(LARGE_BLOCKS):
             height = await commit_large_block(running, actor, numbers, data)
         await report(f"full blocks up to height {height}", pid, port)
         with ExitStack() as sockets:
             with paused(running.note_processes()[VALIDATOR]):  # otherwise it would empty the mempool
-                waiting = await fill_mempool(port, filler)
+                waiting = await fill_mempool(port, fillers)
                 await report(f"{len(waiting)} actions in the mempool", pid, port)
                 for name, requests in list_clients(height):
                     await connect_all(sockets, port, requests)
