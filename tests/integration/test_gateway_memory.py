@@ -154,7 +154,9 @@ async def fill_mempool(port: int, fillers: list[Agent]) -> list[str]:
     url, headers = f"http://127.0.0.1:{port}/v1/actions", {"Content-Type": "application/cbor"}
     accepted: list[str] = []
     for number, filler in enumerate(fillers, 1):
-        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))) as session:
+        async with aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
+        ) as session:
             for _ in range(LIGHT_ACTIONS):
                 # The object exists, so the action does not grow the state.
                 action = filler.act("object.create", {"object_id": "o0", "data": OBJECT_DATA["text"]})
