@@ -130,6 +130,7 @@ COMPRESSION_LEVEL = 1
 MAX_PINS = 10_000
 MAX_PINNED_BLOBS = 10_000_000
 _QUERY_BATCH_SIZE = 512  # keys or rows per statement; every SQLite version allows 999 parameters
+_RECEIPTS_PER_STATEMENT = 32  # each smaller number takes an entry in the cache of 128 prepared statements
 _CACHE_KIB = 16 * 1024
 _PAGE_BYTES = 4096
 _WAL_LIMIT_BYTES = 64 * 1024 * 1024
@@ -576,8 +577,20 @@ class WorldFile(SqliteFile):
         with self.transaction():
             values = (row.height, *map(bytes.fromhex, row[1:4]), *row[4:])
             self._write("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values])
-            locations = ((bytes.fromhex(item.action_id), row.height, item.position, item.ok) for item in receipts)
-            self._write(_PUT_RECEIPT, sorted(locations))
+            locations = [(bytes.fromhex(item.action_id), row.height, item.position, item.ok) for item in receipts]
+            locations.sort()
+            if self._insert_new_receipts([location[:3] for location in locations]) < len(locations):
+                self._write(_PUT_RECEIPT, locations)
+
+    def _insert_new_receipts(self, rows: Sequence[tuple[bytes, int, int]]) -> int:
+        """Insert the locations of the actions that have none yet, and return their number.
+
+        Each statement releases the GIL, and a busy node takes long to return it. One statement therefore has many rows.
+        """
+        size = min(len(rows), _RECEIPTS_PER_STATEMENT) or 1
+        padded = [*rows, *rows[: -len(rows) % size]]  # the repeated rows are ignored
+        groups = ([*itertools.chain(*padded[start : start + size])] for start in range(0, len(padded), size))
+        return self._write(f"INSERT OR IGNORE INTO receipts VALUES {','.join(['(?, ?, ?)'] * size)}", groups)  # noqa: S608
 
     def block_at(self, height: int) -> BlockRow | None:
         """Return the row of the block at a height, or None if it is not stored."""

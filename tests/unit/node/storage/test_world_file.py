@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.hashing import content_id
+from agentworld_core.messages import Receipt
 from agentworld_node.storage.errors import BlobNotFound
-from agentworld_node.storage.world_file import BlobRef, Pin, WorldFile
+from agentworld_node.storage.world_file import BlobRef, BlockRow, Pin, WorldFile
 
 
 def test_put_and_get_all_keep_the_order_of_blobs_including_duplicates(tmp_path: Path) -> None:
@@ -41,3 +42,20 @@ def test_a_pinned_blob_is_not_deleted(tmp_path: Path) -> None:
         assert world.get(kept) == b"kept"
         world.unpin(kept)
         assert world.delete([kept]) == 1
+
+
+@pytest.mark.parametrize("count", [0, 1, 31, 32, 33, 100])
+@pytest.mark.parametrize("distinct", [40, 10**9])
+def test_an_action_is_located_at_its_first_receipt_or_its_success(tmp_path: Path, count: int, distinct: int) -> None:
+    rng, expected = random.Random(count), {}
+    with WorldFile(tmp_path / "world.sqlite") as world:
+        for height in (2, 3, 1):
+            ids = [content_id(b"%d" % rng.randrange(distinct)) for _ in range(count)]
+            receipts = [
+                Receipt(name, height, index, rng.random() < 0.3, "", "", 0, 0) for index, name in enumerate(ids)
+            ]
+            world.put_block(BlockRow(height, *[content_id(b"")] * 3, 0, 0, count, 0), receipts)
+            for item in receipts:
+                here = height, item.position
+                expected[item.action_id] = here if item.ok else min(here, expected.get(item.action_id, here))
+            assert world.locate_actions(expected) == expected
