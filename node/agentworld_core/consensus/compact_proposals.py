@@ -20,6 +20,8 @@ MAX_FULL_PROPOSAL_BYTES = 128 * 1024
 """Larger proposals are gossiped in compact form. Below this size, an offer and a request would cost more."""
 MAX_FULL_FRUGAL_BYTES = 8 * 1024
 """The lower limit for a proposal that is sent again, or over congested links. There, bytes cost more than a request."""
+MANY_ACTIONS = 64
+"""The lower limit also applies from this many actions on, because peers have already decoded them from gossip."""
 MAX_OFFER_BYTES = 128 * 1024
 """The size limit of a proposal that is gossiped without its batch of actions.
 

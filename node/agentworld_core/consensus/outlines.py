@@ -64,8 +64,8 @@ def _short_id(action: ActionEnvelope) -> str:
     return action.action_id[: 2 * ID_BYTES]
 
 
-def rebuild_batch(outline: BatchOutline, known: Sequence[ActionEnvelope | None], *, action_root: str) -> bytes:
-    """Return the encoded batch with the ``known`` actions, and the outline's own actions in place of each None.
+def rebuild_batch(outline: BatchOutline, known: Sequence[ActionEnvelope | None], *, action_root: str) -> ActionBatch:
+    """Return the batch with the ``known`` actions, and the outline's own actions in place of each None.
 
     Raises HashMismatch if the result is not the batch ``action_root``. That need not be the fault of the outline's
     sender, because an action that this node has not verified yet may be forged. Raises TooLarge if no compact
@@ -75,10 +75,10 @@ def rebuild_batch(outline: BatchOutline, known: Sequence[ActionEnvelope | None],
     actions = tuple(filter(None, [action or next(received, None) for action in known]))
     if (size := sum([len(action.payload_cbor) for action in actions])) > MAX_PARTS * PART_BYTES:
         raise TooLarge("name more data than the batch of a compact proposal holds", field="action_ids", value=size)
-    data = encode(dataclasses.replace(outline.batch, actions=actions))
-    if content_id(data) != action_root:
+    batch = dataclasses.replace(outline.batch, actions=actions)
+    if content_id(encode(batch)) != action_root:
         raise HashMismatch("differs from the content id of the rebuilt batch", field="action_root", value=action_root)
-    return data
+    return batch
 
 
 GOSSIP_PATIENCE_MS = 1500

@@ -15,8 +15,10 @@ from functools import partial
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.blob_protocol import MAX_BLOB_RESPONSE_BYTES, Contents, GetContents, check_contents
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
+    MANY_ACTIONS,
     MAX_FULL_FRUGAL_BYTES,
     MAX_FULL_PROPOSAL_BYTES,
     MAX_OFFER_BYTES,
@@ -30,7 +32,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
 from agentworld_core.messages import ActionEnvelope, ProposalBody
 from agentworld_node.consensus.legacy_parts import LegacyPartExchange
-from agentworld_node.consensus.outlines import OutlineExchange
+from agentworld_node.consensus.outlines import MAX_KNOWN_BATCHES, OutlineExchange
 from agentworld_node.metrics import Metrics
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.util.aio import Spawner
@@ -60,6 +62,8 @@ class OfferExchange:
 
     def __post_init__(self) -> None:
         self._batches = OfferedBatches()
+        self.rebuilt: BoundedDict[bytes, ProposalBody] = BoundedDict(max_size=MAX_KNOWN_BATCHES)
+        """The latest proposals that were rebuilt from pending actions, by their encoding. They need no decoding."""
         self._spawner = Spawner()
         self._legacy = LegacyPartExchange(
             self.content.world_id, self.content.requester.network, self._batches, self.metrics
@@ -89,6 +93,7 @@ class OfferExchange:
         because it is small or exceeds the limits of the compact form. ``is_frugal`` lowers the size that counts as
         small.
         """
+        is_frugal = is_frugal or len(body.batch.actions) >= MANY_ACTIONS
         if size <= MAX_FULL_PROPOSAL_BYTES and (not is_frugal or size <= MAX_FULL_FRUGAL_BYTES):
             return None
         batch = self._batches.served.get(body.block.action_root) or self._batches.serve(body.block, encode(body.batch))
@@ -126,12 +131,13 @@ class OfferExchange:
         """Cancel the downloads of proposed action batches up to ``height``, at which a block has been decided."""
         self._batches.note_decided(height)
         self.outlines.note_decided(height)
+        self.rebuilt.clear()
 
     async def _fetch(self, fetch: BatchFetch, part_count: int) -> None:
         root = fetch.block.action_root
         count_parts = partial(self.metrics.count, "agentworld_parts_total", part_count)
         try:
-            rebuilt = await self.outlines.rebuild(fetch)
+            rebuilt = await self._rebuild(fetch)
             supplier_id, batch = rebuilt or await self._download(fetch, partial(count_parts, outcome="wrong"))
         except AgentWorldError as error:
             log.debug("failed to fetch batch %s from any peer: %s", root, error)
@@ -141,6 +147,15 @@ class OfferExchange:
         count_parts(outcome="fetched")
         for proposal in self._batches.finish_fetch(fetch, batch):
             self.deliver(supplier_id, proposal)
+
+    async def _rebuild(self, fetch: BatchFetch) -> tuple[str, bytes] | None:
+        """Rebuild a batch from the pending actions, and return the same as ``_download``, or None if that fails."""
+        if (rebuilt := await self.outlines.rebuild(fetch)) is None:
+            return None
+        supplier_id, batch = rebuilt
+        for offer in fetch.offers.values():
+            self.rebuilt[encode_full_proposal(offer, encode(batch))] = ProposalBody(offer.proposal, offer.block, batch)
+        return supplier_id, encode(batch)
 
     async def _download(self, fetch: BatchFetch, count_wrong: Callable[[], None]) -> tuple[str, bytes]:
         """Download a whole batch from the members that respond best, and return its supplier's id and the batch."""

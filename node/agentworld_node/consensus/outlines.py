@@ -79,8 +79,8 @@ class OutlineExchange:
         for root in [root for root, batch in self.batches.items() if batch.height < height]:
             del self.batches[root]
 
-    async def rebuild(self, fetch: BatchFetch) -> tuple[str, bytes] | None:
-        """Return the id of a peer that has helped and the verified, encoded batch. Download only the missing actions.
+    async def rebuild(self, fetch: BatchFetch) -> tuple[str, ActionBatch] | None:
+        """Return the id of a peer that has helped and the verified batch. Download only the missing actions.
 
         Return None if that fails, for example because the peers run a release without outlines.
         """

@@ -290,6 +290,9 @@ class TestValidation:
                 bundle = it.chain.propose(register(f"a{number}"))
                 assert await judge.validate(proposed(it, bundle.block, bundle.batch)) is True
             assert len(judge._executions) == executor_module.EXECUTION_CACHE_SIZE
+            assert await judge.execution_of(bundle.block) is not None
+            judge.committed(bundle.block)
+            assert await judge.execution_of(bundle.block) is None
 
 
 class TestKeyring:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.compact_proposals import ProposalOffer
+from agentworld_core.consensus.compact_proposals import MANY_ACTIONS, ProposalOffer
 from agentworld_core.consensus.outlines import BatchOutline, GetBatch, GossipWait, build_outline, rebuild_batch
 from agentworld_core.errors import TooLarge
 from agentworld_core.hashing import content_id
@@ -94,6 +94,16 @@ async def test_only_missing_actions_are_downloaded(
     me.learn(known)
     proposer.offer_to(me)
     assert await me.downloaded_actions() == missing
+    assert me.exchange.rebuilt == {encode(BODY): BODY}
+    me.exchange.note_decided(BODY.block.height)
+    assert not me.exchange.rebuilt
+
+
+@pytest.mark.parametrize(("count", "is_compact"), [(MANY_ACTIONS - 1, False), (MANY_ACTIONS, True)])
+async def test_a_small_proposal_is_compact_if_it_has_many_actions(members, count: int, is_compact: bool) -> None:
+    actions = tuple(map(agent("ada").act, ["agent.move"] * count, [{"to": [0, 0]}] * count))
+    body = dataclasses.replace(BODY, batch=dataclasses.replace(BODY.batch, actions=actions))
+    assert (members[0].exchange.create_offer(body, size=len(encode(body))) is not None) == is_compact
 
 
 @pytest.mark.parametrize("is_overtaken", [False, True])
