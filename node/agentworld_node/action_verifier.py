@@ -180,13 +180,18 @@ def _check_admissions(
             try:
                 is_registering = action.actor_id in registering or action.actor_id in newcomers
                 check_admission(actors, action, now_ms=now_ms, register_pending=is_registering)
-                if exact:
+                if exact and _may_hold_long_integer(action.payload_cbor):
                     _check_safe_integers(parse_payload(action, custom=True, rules=actors.rules), "payload")
             except AgentWorldError as refusal:
                 result.append((action, refusal.with_traceback(None)))
                 continue
         result.append((action, error))
     return result
+
+
+def _may_hold_long_integer(data: bytes) -> bool:
+    """Return False if CBOR data lacks both bytes with which an integer of more than 32 bits can start."""
+    return 0x1B in data or 0x3B in data
 
 
 def _check_safe_integers(value: Value, path: str) -> None:

@@ -252,8 +252,9 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
     envelope_ids = [envelope_id(action) for action in batch.actions]
     if batch.batch_id != content_id(encode_value(list(envelope_ids))):
         raise HashMismatch("is not the id of the ordered actions", field="batch_id", value=batch.batch_id)
-    valid_ids = {signed_id for signed_id in envelope_ids if verified is not None and verified(signed_id)}
-    valid_ids.update(verify_envelopes_natively(batch.actions, batch.world_id, valid_ids))
+    valid_ids = set() if verified is None else set(filter(verified, envelope_ids))
+    if len(valid_ids) < len(envelope_ids):
+        valid_ids.update(verify_envelopes_natively(batch.actions, batch.world_id, valid_ids))
     first_index: dict[str, int] = {}
     for index, (action, signed_id) in enumerate(zip(batch.actions, envelope_ids, strict=True)):
         if first_index.setdefault(action.action_id, index) != index:

@@ -48,7 +48,7 @@ MAX_SHARING_ACTIONS = 16
 """A request with more actions does not share a round of the intake, because it would delay other clients."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Accepted:
     """The result for an accepted action: its receipt if it is committed, or else its mempool entry.
 
