@@ -523,19 +523,20 @@ class TestReading:
         assert status == 200
         assert body["value"]["data"]["ключ"][1:3] == [1 - 2**53, 2**53 - 1]
 
+    @pytest.mark.parametrize("number", [2**53, -(2**53)])
     async def test_unsafe_javascript_integers_are_refused_but_stored_ones_stay_numbers(
-        self, http: Http, node: RunningNode
+        self, http: Http, node: RunningNode, number: int
     ) -> None:
         ada = agent("ada")
         await committed(http, ada.act("agent.register", {"position": [0, 0]}))
-        big = ada.act("object.create", {"object_id": "box", "data": {"n": [0, 2**53]}})
+        big = ada.act("object.create", {"object_id": "box", "data": {"n": [0, number]}})
         answer = await http.post("/v1/actions", encode(big))
         assert error_of(answer) == (400, "invalid_field", "payload.data.n[1]")
         assert "string" in answer[1]["error"]["remedy"]
         node.node.mempool.add(big)  # another node may have accepted it
         node.node.validator.work_changed()
         await eventually(lambda: node.node.ledger.receipt(big.action_id), what="the action")
-        assert (await http.get("/v1/state/object/box"))[1]["value"]["data"] == {"n": [0, 2**53]}
+        assert (await http.get("/v1/state/object/box"))[1]["value"]["data"] == {"n": [0, number]}
 
     async def test_directories_and_revocations_are_served(self, http: Http, node: RunningNode) -> None:
         for name in ("latest", "1"):
