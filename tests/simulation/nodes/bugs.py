@@ -65,6 +65,7 @@ from tests.simulation.nodes.oracles import ORACLES
 from tests.simulation.nodes.runner import run_seed
 from tests.simulation.nodes.scenario import Scenario, shared
 from tests.simulation.nodes.slow_links import with_load
+from tests.simulation.nodes.world import World
 from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.storage.faults import CrashDisk
 
@@ -187,15 +188,14 @@ def keep_actions_of_replaced_keys(patch: pytest.MonkeyPatch) -> None:
 
 def remember_between_calls(patch: pytest.MonkeyPatch) -> None:
     """Make a module's state depend on the number of calls in its process, which is nondeterministic."""
-    make = modules.sandbox
 
-    def remembering() -> FakeSandbox:
-        fake, calls = make(), itertools.count()
+    def remembering(_world: World, _name: str) -> FakeSandbox:
+        fake, calls = modules.sandbox(), itertools.count()
         for artifact in fake.programs:
             fake.programs[artifact] = lambda _given: {"new_state": encode_value(next(calls))}
         return fake
 
-    patch.setattr(modules, "sandbox", remembering)
+    patch.setattr(World, "create_sandbox", remembering)
 
 
 # Roles
@@ -437,7 +437,7 @@ BUGS = (
     Bug("executes late actions", ("OVERTAKEN",), take_late_actions, CUTS),
     Bug("executes actions of replaced keys", ("REPLACED",), accept_replaced_keys, KEY_CHANGES),
     Bug("proposes actions of replaced keys", ("STALE",), keep_actions_of_replaced_keys, KEY_CHANGES),
-    Bug("runs modules that remember", ("LIVE", "ENDED", "REPLAY", "START"), remember_between_calls, MODULES),
+    Bug("runs modules that remember", ("DETERMINISTIC",), remember_between_calls, MODULES),
     Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), acknowledge_before_commit),
     Bug("forgets its pool in a clean stop", ("KNOWN", "PROMISED"), forget_the_pool, STOPS),
     Bug("reports waiting actions as unknown", ("KNOWN",), deny_waiting_actions, CUTS),

@@ -6,12 +6,15 @@ import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, Any, cast
 
+import pytest
+
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import Execution
+from agentworld_core.ledger.disputes import Case, DisputeTracker
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import check_standalone, replay_bundle
 from agentworld_core.messages import BlockBundle, Proposal, Vote
@@ -40,6 +43,7 @@ ORACLES = {
     "REPLACED": "no action takes effect after its key was replaced or its agent was banned",
     "STALE": "no block has an action whose key an earlier block has replaced or banned",
     "REPLAY": "executing everything from genesis gives the state of the nodes",
+    "DETERMINISTIC": "validators get the proposer's result for every block, unless the scenario plants a dispute",
     "DURABLE": "blocks, revocations and proofs that a node has reported are there after a kill or a power cut",
     "SIGN": "no honest validator votes or proposes twice in one place, whatever its machine goes through",
     "HOLDER": "the first attempts of a term are proposed by whom the lease was granted in it",
@@ -106,6 +110,18 @@ class Ballots:
         before = self._proposed.setdefault(slot, proposal.block_hash)
         if before != proposal.block_hash:
             self._world.fail("SIGN", f"{proposer} proposed {before} and {proposal.block_hash} at {slot[1:]}")
+
+
+def forbid_disputes(world: World, patch: pytest.MonkeyPatch) -> None:
+    """Fail the run if two results of a block differ. The nodes would set the cause aside, and so hide a bug."""
+    note_block = DisputeTracker.note_block
+
+    def check_and_note(tracker: DisputeTracker, now_ms: int, block_hash: str, *, case: Case) -> None:
+        if case.differs:
+            world.fail("DETERMINISTIC", f"a validator disputes block {case.block.height} of {case.block.proposer_id}")
+        note_block(tracker, now_ms, block_hash, case=case)
+
+    patch.setattr(DisputeTracker, "note_block", check_and_note)
 
 
 async def run_final_checks(world: World) -> None:

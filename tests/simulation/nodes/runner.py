@@ -19,6 +19,7 @@ from tests.simulation.command import Outcome
 from tests.simulation.nodes.alerts import TASK_LEASE
 from tests.simulation.nodes.disputes import DisputeWorld
 from tests.simulation.nodes.loop import PROCESS, SimulatedLoop
+from tests.simulation.nodes.oracles import forbid_disputes
 from tests.simulation.nodes.scenario import Scenario, draw, shared
 from tests.simulation.nodes.sizes import install_sizes
 from tests.simulation.nodes.slow_links import SlowWorld
@@ -96,5 +97,7 @@ async def _run(world_of: Callable[[], World], patch: pytest.MonkeyPatch, traceba
     patch.setattr(whole_node, "TASK_LEASE_TIMINGS", TASK_LEASE)
     patch.setattr(delivery, "create_sinks", world.alerts.create_sinks)
     install_sizes(patch, offers=world.scenario.offers, busy=world.scenario.busy)
+    if not world.scenario.dispute:
+        forbid_disputes(world, patch)
     await world.run()
     return world
