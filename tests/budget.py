@@ -1,15 +1,14 @@
 """Check the times that `make test` has recorded against its budget: ``python -m tests.budget FILE``.
 
 The limits are CPU seconds on the machine of docs/develop/testing.md. A fixed workload measures how much slower this
-machine is, and the limits grow by that ratio. A slow or busy machine therefore does not fail the check.
+machine was during the tests, and the limits grow by that ratio. A slow or busy machine therefore does not fail the
+check.
 """
 
 from __future__ import annotations
 
-import json
 import statistics
 import sys
-import time
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -21,20 +20,15 @@ SLOW_SECONDS = 0.5
 """The meaning of the marker ``slow``. Tests above it are listed."""
 FAILING_SECONDS = 3.0
 """A test above it fails the check. The margin allows for imports and compilations that the first test pays for."""
-REFERENCE_SECONDS = 0.066
-"""The CPU time of ``_run_workload`` on the machine for which the limits are stated."""
+REFERENCE_SECONDS = 0.044
+"""The result of ``times.time_workload`` on the machine for which the limits are stated."""
 
 
-def _run_workload() -> float:
-    started = time.process_time()
-    rows = {f"agent-{number}": {"position": [number % 97, number // 97]} for number in range(20_000)}
-    sorted(json.loads(json.dumps(rows)).items(), key=lambda item: item[1]["position"])
-    return time.process_time() - started
-
-
-def measure_slowdown() -> float:
-    """Return how many times slower this machine is than the reference, and at least 1."""
-    return max(1.0, statistics.median(_run_workload() for _ in range(21)) / REFERENCE_SECONDS)
+def recorded_slowdown(costs: Mapping[str, Cost]) -> float:
+    """Return how many times slower than the reference the machine was during the tests, and at least 1."""
+    samples = [cost.workload_cpu for cost in costs.values() if cost.workload_cpu]
+    # Each sample stands for the same CPU time, and the work done in that time is proportional to its reciprocal.
+    return max(1.0, statistics.harmonic_mean(samples) / REFERENCE_SECONDS) if samples else 1.0
 
 
 def check(costs: Mapping[str, Cost], slowdown: float) -> tuple[list[str], list[str]]:
@@ -52,14 +46,15 @@ def check(costs: Mapping[str, Cost], slowdown: float) -> tuple[list[str], list[s
         if seconds[test_id] > FAILING_SECONDS
     ]
     if total > TOTAL_SECONDS:
-        violations.append("make test is over its budget; mark its most expensive tests slow")
+        violations.append(f"{report[0]}; mark its most expensive tests slow")
     return report, violations
 
 
 def main(path: Path) -> None:
     if not path.is_file():
         sys.exit(f"{path} does not exist; `make test` writes it")
-    report, violations = check(read_costs(path), measure_slowdown())
+    costs = read_costs(path)
+    report, violations = check(costs, recorded_slowdown(costs))
     print("\n".join(report), flush=True)
     if violations:
         sys.exit("\n".join(violations))

@@ -5,13 +5,19 @@
 A test's time includes its fixtures. A shared fixture therefore counts for the first test that uses it, and the CPU time
 of its processes for the last one. CPU time covers the pytest process and the subprocesses that ended during the test.
 It leaves out detached worlds and the pods of a cluster, which show only in the wall time.
+
+The speed of a virtual machine can change by half within a minute. The plugin therefore also times a fixed workload
+every few seconds, so that the times of the tests can be compared with the speed that the machine had while they ran.
 """
 
 from __future__ import annotations
 
 import csv
+import gc
+import json
 import resource
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
@@ -20,6 +26,8 @@ from pathlib import Path
 import pytest
 
 REPORTED_FILES = 20
+WORKLOAD_INTERVAL_SECONDS = 8.0
+"""The CPU time of the tests between two runs of the workload, which then adds less than one percent."""
 _LAST_READING = pytest.StashKey[float]()
 
 
@@ -33,11 +41,27 @@ class Cost:
     """The part of ``cpu`` that was spent outside fixtures."""
     is_chosen: bool = False
     """Whether the test has the marker ``quick`` explicitly, and not as the default of its directory."""
+    workload_cpu: float = 0.0
+    """The result of ``time_workload`` after this test, or 0 if the workload did not run then."""
 
 
 def cpu_seconds() -> float:
     usages = (resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN))
     return sum(usage.ru_utime + usage.ru_stime for usage in usages)
+
+
+def time_workload() -> float:
+    """Return the CPU time of a fixed amount of work."""
+    was_collecting = gc.isenabled()
+    gc.disable()  # the cost of a collection depends on the other objects of this process
+    try:
+        started = time.thread_time()
+        rows = {f"agent-{number}": {"position": [number % 97, number // 97]} for number in range(20_000)}
+        sorted(json.loads(json.dumps(rows)).items(), key=lambda item: item[1]["position"])
+        return time.thread_time() - started
+    finally:
+        if was_collecting:
+            gc.enable()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -74,6 +98,7 @@ class Recorder:
     def __init__(self, path: Path):
         self._path = path
         self._costs: defaultdict[str, Cost] = defaultdict(Cost)
+        self._cpu_until_workload = 0.0
         path.parent.mkdir(parents=True, exist_ok=True)
         path.unlink(missing_ok=True)  # an interrupted run must not leave the times of an earlier one
 
@@ -85,13 +110,17 @@ class Recorder:
         cost.is_chosen = getattr(report, "is_chosen", False)
         if report.when == "call":
             cost.call_cpu = cpu
+        self._cpu_until_workload -= cpu
+        if report.when == "teardown" and self._cpu_until_workload <= 0:
+            cost.workload_cpu = time_workload()
+            self._cpu_until_workload = WORKLOAD_INTERVAL_SECONDS
 
     def pytest_sessionfinish(self) -> None:
         with self._path.open("w", encoding="utf-8", newline="") as file:
             writer = csv.writer(file, delimiter="\t", lineterminator="\n")
-            writer.writerow(["wall", "cpu", "call_cpu", "chosen", "test"])
+            writer.writerow(["wall", "cpu", "call_cpu", "workload_cpu", "chosen", "test"])
             for test_id, cost in self._costs.items():
-                seconds = (f"{value:.3f}" for value in (cost.wall, cost.cpu, cost.call_cpu))
+                seconds = (f"{value:.3f}" for value in (cost.wall, cost.cpu, cost.call_cpu, cost.workload_cpu))
                 writer.writerow([*seconds, "yes" if cost.is_chosen else "no", test_id])
 
 
@@ -99,7 +128,13 @@ def read_costs(path: Path) -> dict[str, Cost]:
     """Return the costs that a ``Recorder`` has written, by test id."""
     with path.open(encoding="utf-8", newline="") as file:
         return {
-            row["test"]: Cost(float(row["wall"]), float(row["cpu"]), float(row["call_cpu"]), row["chosen"] == "yes")
+            row["test"]: Cost(
+                wall=float(row["wall"]),
+                cpu=float(row["cpu"]),
+                call_cpu=float(row["call_cpu"]),
+                is_chosen=row["chosen"] == "yes",
+                workload_cpu=float(row.get("workload_cpu", 0)),
+            )
             for row in csv.DictReader(file, delimiter="\t")
         }
 

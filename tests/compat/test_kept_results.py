@@ -35,6 +35,7 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
     assert sorted(row["stock"] for row in namespace["rows"]) == [*stocks, 99]
 
 
+@pytest.mark.slow
 def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, capsys: pytest.CaptureFixture) -> None:
     kept = {path: path.read_bytes() for path in results.iterdir()}
     season = importlib.import_module("kept_model").season

@@ -17,6 +17,7 @@ def last_line(capsys: pytest.CaptureFixture[str]) -> tuple[str, str]:
     return printed, printed.rstrip().splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_run_of_several_seeds_ends_with_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "2", "--from", "40"]) == 0
     printed, summary = last_line(capsys)

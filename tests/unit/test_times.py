@@ -35,6 +35,7 @@ def test_cpu_time_includes_subprocesses_fixtures_and_failed_tests(tmp_path, proc
     # These are lower bounds of work that the sample has counted itself, so they hold on any machine.
     assert min(chosen.wall, chosen.call_cpu, with_fixture.cpu - with_fixture.call_cpu) >= 0.19
     assert (chosen.is_chosen, with_fixture.is_chosen) == (True, False)
+    assert chosen.workload_cpu + with_fixture.workload_cpu > 0
 
 
 def test_report_sums_each_file_over_all_stages_and_ranks_by_wall_time(tmp_path):
@@ -57,3 +58,20 @@ def test_many_cheap_tests_violate_the_total_budget():
     costs = {str(number): Cost(cpu=budget.TOTAL_SECONDS / 1000) for number in range(1001)}
     assert len(budget.check(costs, 1.0)[1]) == 1
     assert budget.check(costs, 1.1)[1] == []
+
+
+def write_run(path, periods):
+    """Record a run from pairs of a share of the budget and the slowdown of the machine during that share."""
+    rows = [
+        f"0\t{share * budget.TOTAL_SECONDS * slowdown}\t0\t{slowdown * budget.REFERENCE_SECONDS}\tno\ttest_{number}\n"
+        for number, (share, slowdown) in enumerate(periods)
+    ]
+    path.write_text("wall\tcpu\tcall_cpu\tworkload_cpu\tchosen\ttest\n" + "".join(rows))
+    return path
+
+
+def test_budget_uses_the_speed_that_the_machine_had_during_the_tests(tmp_path, capsys):
+    budget.main(write_run(tmp_path / "within", [(0.3, 12), (0.6, 6)]))
+    assert "after division by 8.00" in capsys.readouterr().out
+    with pytest.raises(SystemExit, match="mark its most expensive tests slow"):
+        budget.main(write_run(tmp_path / "over", [(0.35, 12), (0.7, 6)]))
