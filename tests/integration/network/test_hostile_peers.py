@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import random
 import socket
@@ -57,7 +58,18 @@ async def nets(request: pytest.FixtureRequest) -> AsyncIterator[Group]:
 
 
 async def mesh(nets: Group, count: int) -> list[TlsNetwork]:
-    networks = await nets.mesh(count)
+    """Start networks, and wait until no connection or request stream between them can still be replaced.
+
+    A replacement would discard the data with which a test misbehaves, before the victim has read it.
+    """
+    networks = [nets.make() for _ in range(count)]
+    for network in networks:
+        await network.start()
+    for network in networks:  # only one side dials, because the second of two connections can replace the first
+        network.set_peers([nets.peer(other) for other in networks if other.peer_id > network.peer_id])
+    for one, other in itertools.permutations(networks, 2):  # a peer counts as connected before its stream is open
+        await ask_until(one, other.peer_id, b"ready?")
+    nets.introduce(*networks)
     for network in networks:
         network.subscribe(TOPIC, lambda _author, _payload: None)
     return [network for network in networks if isinstance(network, TlsNetwork)]
