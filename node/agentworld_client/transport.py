@@ -41,6 +41,7 @@ from agentworld_client.errors import (
     without_credentials,
 )
 from agentworld_client.transfer import Transfer
+from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.access import INVALID_TOKEN
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError, Paused, TlsRequired, Unauthenticated
@@ -114,7 +115,7 @@ class HttpTransport:
     def open(self) -> None:
         """Create the connection pool, unless the caller has provided a session."""
         if self._owns_session:
-            connector = aiohttp.TCPConnector(limit=self._connections)
+            connector = AbortingConnector(limit=self._connections)
             self._session = aiohttp.ClientSession(connector=connector, timeout=_CONNECT_TIMEOUT)
 
     async def close(self) -> None:
@@ -224,7 +225,7 @@ class HttpTransport:
             try:
                 yield response
             finally:
-                # An orderly TLS shutdown waits for the server, and leaks the socket if the program exits meanwhile.
+                # A session of the caller has no AbortingConnector, and its TLS shutdown would wait for the server.
                 if response.connection is not None and response.connection.transport is not None:
                     response.connection.transport.abort()
 

@@ -19,6 +19,7 @@ from pathlib import Path
 import aiohttp
 
 from agentworld_client.util.ca_bundle import create_tls_context
+from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import aws_domain
 
@@ -78,7 +79,7 @@ class WorkloadIdentity:
         try:
             async with (
                 asyncio.timeout(TIMEOUT_SECONDS),
-                aiohttp.ClientSession(trust_env=True) as session,
+                aiohttp.ClientSession(connector=AbortingConnector(), trust_env=True) as session,
                 session.post(self.endpoint, data=form, ssl=tls, allow_redirects=False) as response,
             ):
                 body = b""

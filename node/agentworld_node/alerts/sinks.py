@@ -21,6 +21,7 @@ import aiohttp
 from agentworld_client.errors import retry_after_header_ms, unreachable
 from agentworld_client.util.ca_bundle import create_tls_context, read_ca_bundle
 from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -196,7 +197,7 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
     try:
         ca_bundle = read_ca_bundle(secrets)
         async with (
-            aiohttp.ClientSession(timeout=timeout) as session,
+            aiohttp.ClientSession(connector=AbortingConnector(), timeout=timeout) as session,
             session.post(
                 url,
                 data=body,

@@ -9,6 +9,7 @@ import aiohttp
 
 from agentworld_client.errors import unreachable
 from agentworld_client.util.ca_bundle import create_tls_context
+from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.access import MAX_KEY_SET_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -40,7 +41,10 @@ async def load_keys(source: KeySource) -> tuple[SigningKey, ...]:
 async def _fetch_key_set(source: KeySource) -> bytes:
     url = source.issuer.removesuffix("/") + DISCOVERY_PATH
     try:
-        async with asyncio.timeout(FETCH_TIMEOUT_SECONDS), aiohttp.ClientSession() as session:
+        async with (
+            asyncio.timeout(FETCH_TIMEOUT_SECONDS),
+            aiohttp.ClientSession(connector=AbortingConnector()) as session,
+        ):
             url = _find_key_set_url(await _get(session, url, source.ca_bundle), source.issuer)
             return await _get(session, url, source.ca_bundle)
     except aiohttp.ClientConnectorCertificateError as error:
