@@ -17,6 +17,13 @@ from tests.waiting import until
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 PROMPT = "#sign-in-dialog:modal"
+# A dialog's close event is asynchronous. In a busy browser, the user can do all of this before it arrives.
+REOPEN_AND_TYPE = """
+document.querySelector("#sign-in-dialog").addEventListener("close", () => (window.hasCloseEvent = true));
+document.querySelector("#sign-in-cancel").click();
+document.querySelector("#sign-in").click();
+token.value += "typed";
+"""
 
 
 @pytest.fixture(scope="module")
@@ -127,8 +134,10 @@ async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node
     await seen.shows("#agents > div", "public")
     assert not await is_visible(seen, "#sign-out")
     await seen.click("#sign-in")
-    await seen.click("#sign-in-cancel")
-    await seen.click("#sign-in")
+    await seen.put("#token", "discarded")
+    await seen.run(REOPEN_AND_TYPE)
+    await until(lambda: seen.run("window.hasCloseEvent"), "the close event has arrived")
+    assert await seen.run("token.value") == "typed"
     await sign_in(seen, AUDITORS)
     await seen.shows("#notice[data-topics=role]", "Submit")
     await seen.click("#sign-in")

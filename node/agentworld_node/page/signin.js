@@ -19,7 +19,9 @@ function openPrompt(explanation, errorText = "", title = "Sign in") {
   showError(errorText);
   $("sign-in-cancel").hidden = Boolean(session.denial);
   $("sign-in-anonymous").hidden = true;
-  if (!dialog.open) dialog.showModal();
+  if (dialog.open) return;
+  $("token").value = "";
+  dialog.showModal();
 }
 
 /** Open the prompt for a locked session. If the world can be read without a token, offer that as well. */
@@ -80,6 +82,7 @@ $("sign-in").onclick = () =>
 $("sign-out").onclick = signOut;
 $("sign-in-unencrypted").hidden = isSecureContext;
 dialog.onclose = () => {
+  if (dialog.open) return; // this event is asynchronous, and the user may already be typing in a new prompt
   // Browsers let the Escape key close any dialog, but a locked page has nothing else to show.
   if (session.denial) dialog.showModal();
   else $("token").value = "";
