@@ -66,6 +66,7 @@ ROUTES: dict[str, tuple[Route, ...]] = {
     "omissions": (Route(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "execution_report": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
     "dispute_notice": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
+    "failure_notice": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
     "vote": (Route(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
         Route(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),

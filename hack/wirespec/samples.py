@@ -32,6 +32,7 @@ from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.journal import Journal
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.ledger.preview import preview_of
+from agentworld_core.ledger.set_aside import FailureNotice
 from agentworld_core.ledger.snapshot import StateChunk, load_manifest
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
@@ -298,6 +299,7 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 def _notice_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
+    yield "a failed action", FailureNotice(7, (Omission(world.actions[0].action_id, "town", False),), ())
     yield "a beat that raised an error", Omission(None, None, False)
     digest, engine = bytes(range(16)), "wasmtime 51.0.0 on x86_64"
     report = ExecutionReport(world.body.proposal.block_hash, engine, FAILED, digest, b"", digest, FAILED)

@@ -339,7 +339,7 @@ class ConsensusEngine:
             case BlockBuilt(height=height) if height == voting.height:
                 voting.on_built(event)
             case ProposalValidated(height=height) if height == voting.height:
-                voting.on_validated(event.block_hash, event.valid)
+                voting.on_validated(event.block_hash, event.valid, is_vetoed=event.is_vetoed)
             case VoteDurable(vote) if vote.height == voting.height:
                 voting.on_vote_durable(vote)
             case ProposalDurable(body) if body.proposal.height == voting.height:

@@ -207,11 +207,15 @@ class BlockBuilt:
 
 @dataclass(frozen=True)
 class ProposalValidated:
-    """Event: the result of a ValidateProposal effect. ``valid`` depends only on the block, its batch and its parent."""
+    """Event: the result of a ValidateProposal effect. ``valid`` depends only on the block, its batch and its parent.
+
+    A validator prevotes a vetoed block only after a quorum has done so, because the others may then be locked on it.
+    """
 
     height: int
     block_hash: str
     valid: bool
+    is_vetoed: bool = False
 
 
 @dataclass(frozen=True)

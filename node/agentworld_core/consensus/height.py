@@ -93,6 +93,7 @@ class HeightVoting:
         # Whether a block is valid, by block hash. Blocks that have not been executed yet have no entry.
         self.verdicts: dict[str, bool] = {}
         self._validating: dict[str, None] = {}
+        self._vetoed: list[str] = []
         self._sync_requested = False
         self._skipped_round: Round | None = None  # the last round that was given up because its proposer was absent
         self._effects: list[Effect] = []
@@ -226,11 +227,13 @@ class HeightVoting:
         if built.round == self.round and self._build_requested:
             self._built = built
 
-    def on_validated(self, block_hash: str, valid: bool) -> None:
+    def on_validated(self, block_hash: str, valid: bool, *, is_vetoed: bool = False) -> None:
         """Record whether a block is valid. Results that were not requested are ignored."""
         if block_hash in self._validating:
             del self._validating[block_hash]
             self.verdicts[block_hash] = valid
+            if is_vetoed:
+                self._vetoed.append(block_hash)
 
     def on_vote_durable(self, vote: Vote) -> None:
         """Count and broadcast an own vote that has reached the disk.
@@ -383,7 +386,9 @@ class HeightVoting:
         verdict = self._check_validity(body)
         if verdict is None:
             return False
-        self._vote(PREVOTE, block_hash if verdict else None)
+        # Not in the paper: a veto. A nil vote is always safe, and a block that has had a polka stays possible.
+        is_vetoed = polka_round is None and block_hash in self._vetoed
+        self._vote(PREVOTE, block_hash if verdict and not is_vetoed else None)
         return True
 
     def _precommit(self) -> bool:
@@ -424,6 +429,7 @@ class HeightVoting:
             for block_hash, is_valid in self.verdicts.items()
             if self.proposals.block(block_hash) is not None
         }
+        self._vetoed = [block_hash for block_hash in self._vetoed if block_hash in self.verdicts]
         self.own.prune(round_)
 
     def _vote(self, phase: int, block_hash: str | None) -> None:

@@ -8,7 +8,7 @@ start to end, exactly as the other validators will execute it.
 |---|---|
 | a later action | cuts the batch before that action, which may come first in the next block |
 | the first action, after a beat | proposes the beat alone, because the beat may be the cause |
-| the first action | proposes an empty block and reports the action, so that it is set aside |
+| the first action | proposes an empty block and reports the action, so that the other validators try it |
 | the beat | postpones the beat: the block gets a time just before the beat is due |
 
 An unexpected exception never becomes a refusal in the block. A MemoryError or RecursionError may occur on one machine

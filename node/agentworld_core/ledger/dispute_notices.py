@@ -3,6 +3,8 @@
 A node sets an action aside, or postpones the beat (the periodic timer event), once validators with the weight of a
 quorum have announced it. A lower threshold would let a liar drop an action together with one honest validator that has
 lost its connection to another. Gossip may lose a notice, so each validator repeats its own.
+
+``set_aside`` decides which actions a validator announces.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import U64, Hash, Id, encode, items_up_to, message
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.execution_report import Engine
-from agentworld_core.ledger.omissions import BEAT_RETRY_MS, SET_ASIDE_MS, SetAside
+from agentworld_core.ledger.omissions import BEAT_RETRY_MS, RESUBMISSION_ADVICE, SET_ASIDE_MS, SetAside
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.messages import MAX_MEMBERS, Directory
 
@@ -49,6 +51,8 @@ class DisputeSide:
 
 
 Sides = tuple[DisputeSide, ...]
+SUCCESSOR: Sides = ()
+"""The sides of an action that is announced only because it follows another announced action of its agent."""
 
 
 @message(84, "dispute")
@@ -99,10 +103,10 @@ class ActionDisputed(SetAside):
             field="action_id",
             value=action_id,
             reason=CAUSE,
-            remedy=f"ask the world's administrator to {REMEDY}. The same signed action can be submitted again after "
-            f"{SET_ASIDE_MS // 1000} s, and is executed at most once",
+            remedy=f"ask the world's administrator to {REMEDY}. {RESUBMISSION_ADVICE}",
         )
         self.module_id = None
+        self.administrator_remedy = REMEDY
 
 
 class NoticeBoard:
@@ -124,12 +128,28 @@ class NoticeBoard:
         """Return the actions that are set aside and the beat that is postponed, each with its sides."""
         return {subject: sides for subject, (_, sides) in self._settled.items()}
 
-    def announce(self, now_ms: int, subject: Subject, *, sides: Sides) -> None:
-        """Add a subject to this validator's notices."""
-        if subject not in self._own:
-            # The last notice must expire before the subject is tried again, or it would be settled a second time.
-            self._own[subject] = now_ms + _duration_ms(subject) - NOTICE_VALID_MS, sides
-            self._publish_at_ms = now_ms
+    def is_settled(self, subject: Subject) -> bool:
+        """Return whether a quorum has recently announced a subject."""
+        return subject in self._settled
+
+    def is_announcing(self, subject: Subject) -> bool:
+        """Return whether this validator's notices have a subject."""
+        return subject in self._own
+
+    def is_named_successor(self, action_id: str) -> bool:
+        """Return whether any validator announces an action because it follows another announced one."""
+        return any(action_id in heard and heard[action_id][1] == SUCCESSOR for heard in self._heard.values())
+
+    def announce(self, now_ms: int, subject: Subject, *, sides: Sides) -> bool:
+        """Add a subject to this validator's notices, or replace its sides. Return whether it is new."""
+        is_new = subject not in self._own
+        # The last notice must expire before the subject is tried again, or it would be settled a second time. For an
+        # action, that must also hold if the notice is delayed, because its sender would get an untrue error.
+        margin_ms = 2 * NOTICE_VALID_MS if isinstance(subject, str) else NOTICE_VALID_MS
+        until_ms = now_ms + _duration_ms(subject) - margin_ms if is_new else self._own[subject][0]
+        self._own[subject] = until_ms, sides
+        self._publish_at_ms = now_ms
+        return is_new
 
     def take_due_notice(self, now_ms: int) -> DisputeNotice | None:
         """Return this validator's notice if it has changed or must be repeated, and otherwise None."""
@@ -154,7 +174,7 @@ class NoticeBoard:
             heard.set_all((subject, (now_ms + NOTICE_VALID_MS, dispute.sides)) for subject in subjects)
         newly_settled: dict[Subject, Sides] = {}
         for subject in heard:
-            if subject not in self._settled and (sides := self._agreed_sides(now_ms, subject, directory)) is not None:
+            if subject not in self._settled and (sides := self.agreed_sides(now_ms, subject, directory)) is not None:
                 self._settled[subject] = now_ms + _duration_ms(subject), sides
                 newly_settled[subject] = sides
         return newly_settled
@@ -167,7 +187,7 @@ class NoticeBoard:
         for author_id in [author_id for author_id, heard in self._heard.items() if not heard]:
             del self._heard[author_id]
 
-    def _agreed_sides(self, now_ms: int, subject: Subject, directory: Directory) -> Sides | None:
+    def agreed_sides(self, now_ms: int, subject: Subject, directory: Directory) -> Sides | None:
         """Return the sides of a subject if a quorum announces it. A liar may misstate them, so the most weight wins."""
         authors: list[str] = []
         statements: list[tuple[Sides, int]] = []

@@ -6,7 +6,7 @@
 2. As soon as the reports are split (see ``disagreement``), proposers *hold* the disputed actions and the disputed beat
    out of their blocks. That is harmless, so it needs no proof. The next block of that height takes only undisputed
    actions of the failed one. If it took new actions too, a stream of bad ones could fail every round.
-3. A validator announces an action or beat once no result can get a quorum (see ``dispute_notices``). For ``WAIT_MS`` it
+3. A validator announces an action or beat once no result can get a quorum (see ``set_aside``). For ``WAIT_MS`` it
    counts on all silent validators, and afterwards only on the connected ones.
 4. The hold ends after ``HOLD_MS``. An action that has not been set aside by then is proposed again.
 
@@ -169,6 +169,8 @@ class Review:
     warnings: list[str] = field(default_factory=list)
     #: the work whose hold has ended without a decision, because a silent validator could still complete a quorum
     undecided: dict[Subject, Sides] = field(default_factory=dict)
+    #: the actions for which no result can get a quorum any more
+    hopeless: dict[str, Sides] = field(default_factory=dict)
 
 
 class DisputeTracker:
@@ -228,26 +230,26 @@ class DisputeTracker:
 
     def is_contested(self, height: int) -> bool:
         """Return whether a validator has reported on a failed block of this height."""
-        return any(case.has_failed and case.reports for case in self._cases_at(height))
+        return any(case.has_failed and case.reports for case in self.cases_at(height))
 
     def awaits_reports(self, height: int) -> bool:
         """Return whether a block of this height is contested, but too few reports have arrived to show the cause."""
         return any(
             (case.reports or case.differs) and case.disagreement is None and not is_quorum(case.directory, case.reports)
-            for case in self._cases_at(height)
+            for case in self.cases_at(height)
         )
 
     def describe(self, height: int) -> str | None:
         """Describe the latest dispute about a block of this height, or return None if there is none."""
-        return next(filter(None, (case.describe() for case in reversed(self._cases_at(height)))), None)
+        return next(filter(None, (case.describe() for case in reversed(self.cases_at(height)))), None)
 
     def restrictions(self, chain: ChainState) -> Restrictions:
         """Return the restrictions for the block that follows the chain's head."""
-        held = [*self.notices.settled()]
+        held: list[Subject] = [subject for subject in self.notices.settled() if isinstance(subject, int)]
         held += [subject for case in self._cases.values() if case.is_held for subject in case.splits]
         retry_ids: frozenset[str] | None = None
         is_before_beat = False
-        for case in self._cases_at(chain.next_height):
+        for case in self.cases_at(chain.next_height):
             if (found := case.disagreement) is not None:
                 agreed_ids = frozenset([action.action_id for action in case.batch.actions[: found.retry_count]])
                 retry_ids = agreed_ids if retry_ids is None else retry_ids & agreed_ids
@@ -261,7 +263,7 @@ class DisputeTracker:
         )
 
     def review(self, now_ms: int, connected_peers: Collection[str]) -> Review:
-        """Advance all disputes to the given time, and add the final ones to this validator's notices."""
+        """Advance all disputes to the given time, announce a beat whose dispute is final, and return such actions."""
         self._expire(now_ms)
         self.notices.expire(now_ms)
         review, settled = Review(), self.notices.settled()
@@ -274,19 +276,23 @@ class DisputeTracker:
                 review.warnings.append(warning)
             if case.split_at_ms is not None:
                 age_ms = now_ms - case.split_at_ms
-                self._announce_final(now_ms, case, _awaited(case, connected_peers, age_ms=age_ms))
+                self._conclude(now_ms, case, _awaited(case, connected_peers, age_ms=age_ms), review)
                 if case.is_held and age_ms >= HOLD_MS:
                     case.is_held = False
                     review.undecided.update(_unsettled(case, settled))
         return review
 
-    def _announce_final(self, now_ms: int, case: Case, awaited: Collection[str]) -> None:
+    def _conclude(self, now_ms: int, case: Case, awaited: Collection[str], review: Review) -> None:
         for subject, split in case.splits.items():
             if subject not in case.announced and split.is_final(case.directory, awaited):
                 case.announced.add(subject)
-                self.notices.announce(now_ms, subject, sides=case.sides_of(split))
+                if isinstance(subject, str):
+                    review.hopeless[subject] = case.sides_of(split)
+                else:
+                    self.notices.announce(now_ms, subject, sides=case.sides_of(split))
 
-    def _cases_at(self, height: int) -> list[Case]:
+    def cases_at(self, height: int) -> list[Case]:
+        """Return the blocks of a height that this validator has built or executed, except a committed one."""
         return [case for case in self._cases.values() if case.block.height == height]
 
     def _expire(self, now_ms: int) -> None:

@@ -1,8 +1,9 @@
 """Omissions: the notice with which a proposer reports work that it could not execute and left out of its block.
 
 That work is an action or a *beat*, the world's periodic timer event. A notice is not part of the ledger and changes no
-result. It lets gateways answer the action's sender, and it lets the other validators stop waiting for a block that will
-not come.
+result. It lets the other validators stop waiting for a block that will not come.
+
+Only proposers before 0.5.0 name actions in ``Omissions``. Later ones need a quorum to drop one (see ``set_aside``).
 """
 
 from __future__ import annotations
@@ -16,7 +17,11 @@ from agentworld_core.ledger.deadline import TIMEOUT_MS
 
 MAX_OMISSIONS = 64
 SET_ASIDE_MS = 60_000
-"""How long a proposer refuses to retry an action that it could not execute and has set aside."""
+"""How long the validators refuse to retry an action that they have set aside."""
+RESUBMISSION_ADVICE = (
+    f"The same signed action can be submitted again after {SET_ASIDE_MS // 1000} s, unless a later action of the agent "
+    "has been committed by then. It is executed at most once"
+)
 BEAT_RETRY_MS = 10_000
 """The delay before a proposer retries a beat (the world's periodic timer event) that it could not execute."""
 
@@ -58,9 +63,13 @@ def cause_of(omission: Omission) -> str:
 def describe_omission(omission: Omission, proposer_id: str) -> str:
     """Return a message that explains why a proposer left out an action or timer event, naming module and validator."""
     subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
+    return f"{subject}: it {describe_cause(omission)} on validator {proposer_id}"
+
+
+def describe_cause(omission: Omission) -> str:
+    """Return how an execution has failed and in which module, as the predicate of a sentence."""
     cause = f"took longer than {TIMEOUT_MS // 1000} s" if omission.timed_out else "raised an internal error"
-    location = "" if omission.module_id is None else f" in module {omission.module_id}"
-    return f"{subject}: it {cause}{location} on validator {proposer_id}"
+    return cause if omission.module_id is None else f"{cause} in module {omission.module_id}"
 
 
 def remedy_for(omission: Omission, proposer_id: str) -> str:
@@ -71,7 +80,7 @@ def remedy_for(omission: Omission, proposer_id: str) -> str:
 
 
 class SetAside(AgentWorldError):
-    """The sequencer could not execute the action and has dropped it. The action has not used its nonce."""
+    """The validators could not execute the action, or an earlier one of its agent. Its nonce is still unused."""
 
     code = "set_aside"
     http_status = 422
@@ -82,12 +91,25 @@ class SetAside(AgentWorldError):
             field="action_id",
             value=omission.action_id,
             reason=cause_of(omission),
-            remedy=f"{remedy_for(omission, proposer_id)}. The same signed action can be submitted again after "
-            f"{SET_ASIDE_MS // 1000} s, and is executed at most once",
+            remedy=f"{remedy_for(omission, proposer_id)}. {RESUBMISSION_ADVICE}",
         )
         self.module_id = omission.module_id
+        self.administrator_remedy = remedy_for(omission, proposer_id)
 
     def as_dict(self) -> dict[str, object]:
         """Return the error as a JSON object, with the ``module_id`` of the last called module if there was one."""
         document = super().as_dict()
         return document if self.module_id is None else {**document, "module_id": self.module_id}
+
+
+class SuccessorSetAside(SetAside):
+    """The action was dropped together with an earlier action of its agent. It has not used its nonce."""
+
+    def __init__(self) -> None:
+        AgentWorldError.__init__(
+            self,
+            "the action was set aside, because it follows an action of the same agent that was set aside",
+            reason="earlier_action",
+            remedy=f"if it does not depend on that action, sign it again with a new nonce. {RESUBMISSION_ADVICE}",
+        )
+        self.module_id = None

@@ -114,7 +114,7 @@ class SlowLeaderDetector:
     executed, or if the process was starved of CPU. A long build alone does not count: expensive actions take as long on
     every validator.
 
-    If its WebAssembly sandbox is faulty, the sequencer steps down immediately. It would otherwise keep dropping actions
+    If its WebAssembly sandbox is faulty, the sequencer steps down immediately. It would otherwise keep delaying actions
     that other validators can execute.
     """
 

@@ -190,7 +190,7 @@ class Mempool:
         self.bytes = 0
         self.governance_keys: frozenset[bytes] = frozenset()
         self.held_ids: frozenset[str] = frozenset()
-        """The actions that the validators disagree about. No batch takes them, or later actions of their actors."""
+        """The actions that are disputed or vetoed. No batch takes them, or later actions of their actors."""
         self.gap_clock = GapClock()
         self.transit = Transit()
         self.shares = WorkShares(min_rest_ms=MIN_BLOCK_REST_MS)
@@ -467,12 +467,25 @@ class Mempool:
         self.shares.charge(calls, now_ms, took_ms=took_ms, waiting=self._actors)
 
     def expire(self, now_ms: int) -> list[ActionEnvelope]:
-        """Remove the actions that have been pending for longer than ``expiry_ms``, and return them in arrival order."""
+        """Remove the actions that have been pending for longer than ``expiry_ms``, and return them in arrival order.
+
+        The later actions of their agents expire with them. If those were committed, the expired ones could not be sent
+        again.
+        """
         if not self.limits.expiry_ms:
             return []
         cutoff_ms = now_ms - self.limits.expiry_ms
         # Arrival order is not age order: actions restored after a restart have waited longer than their position says.
-        expired = [entry.action for entry in self._arrivals.values() if entry.since_ms < cutoff_ms]
+        overdue = [entry.action for entry in self._arrivals.values() if entry.since_ms < cutoff_ms]
+        if not overdue:
+            return []
+        overdue.sort(key=lambda action: action.nonce, reverse=True)
+        lowest = {(action.actor_id, action.public_key): action.nonce for action in overdue}
+        expired = [
+            action
+            for action in (entry.action for entry in self._arrivals.values())
+            if (key := (action.actor_id, action.public_key)) in lowest and action.nonce >= lowest[key]
+        ]
         self.remove(action.action_id for action in expired)
         return expired
 

@@ -1,8 +1,7 @@
 """Build a proposer's blocks, and adapt each block to the outcome of the previous ones.
 
 Block assembly itself is in ``agentworld_core.ledger.assembly``. This module keeps the state between blocks: the
-adaptive limits on the size of a block, the actions that were set aside because executing them crashed or timed out,
-and whether the proposer has been so slow that it should step down.
+adaptive limits on the size of a block, and whether the proposer has been so slow that it should step down.
 """
 
 from __future__ import annotations
@@ -13,15 +12,26 @@ import time
 from collections.abc import Sequence
 
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.consensus.links import PreviewGate, TransferSizer
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.assembly import PROPOSAL_BYTES, Assembly, assemble_block, count_fitting, time_before_beat
+from agentworld_core.ledger.assembly import (
+    PROPOSAL_BYTES,
+    Assembly,
+    Failure,
+    assemble_block,
+    count_fitting,
+    time_before_beat,
+)
 from agentworld_core.ledger.block import HeaderInput, reissue_block
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
-from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, describe_omission, omission_of
+from agentworld_core.ledger.omissions import (
+    Omission,
+    describe_cause,
+    describe_omission,
+    omission_of,
+)
 from agentworld_core.ledger.pacing import BlockSizer, SlowLeaderDetector
 from agentworld_core.messages import ActionEnvelope, Directory, Round
 from agentworld_core.signing import Ed25519Signer
@@ -30,7 +40,6 @@ from agentworld_node.consensus.priority import PROCESS_CLOCK
 
 log = logging.getLogger(__name__)
 
-MAX_SET_ASIDE = 4096
 CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.thread_time_ns() // 1_000_000)
 
 
@@ -43,8 +52,6 @@ class BlockPlan:
     directory: Directory | None
     #: the number of actions that were ready, including any that do not fit into this block
     waiting: int
-    #: the actions that were left out because they failed in an earlier block and are still set aside
-    skipped: Sequence[Omission]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,7 +77,6 @@ class BlockBuilder:
         self.preview_gate = PreviewGate()
         self._last_build_ms = 0
         self._detector = SlowLeaderDetector()
-        self._set_aside: BoundedDict[str, tuple[int, Omission]] = BoundedDict(max_size=MAX_SET_ASIDE)
         self._slow_block: BuiltBlock | None = None
         self._actions_first = False
 
@@ -84,14 +90,12 @@ class BlockBuilder:
             header = dataclasses.replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
         now_ms = monotonic_ms()
         self.transfers.note_finished(now_ms)  # an earlier proposal that is still undecided has failed
-        waiting, skipped = self._skip_set_aside(waiting, now_ms)
         actions = waiting[: self._sizer.limit]
         return BlockPlan(
             header=header,
             actions=actions[: count_fitting(actions, self.transfers.limit(now_ms))],
             directory=directory,
             waiting=len(waiting),
-            skipped=skipped,
         )
 
     def is_preview_useful(self, plan: BlockPlan) -> bool:
@@ -109,7 +113,7 @@ class BlockBuilder:
         now_ms = monotonic_ms()
         self._sizer.record(assembly, waiting=plan.waiting)
         self._actions_first = assembly.beat_only
-        omissions = (*self._record_failures(assembly, now_ms), *plan.skipped)[:MAX_OMISSIONS]
+        omissions = tuple(_log_failure(failure, assembly.block.proposer_id) for failure in assembly.failures)
         wall_ms, cpu_ms = now_ms - started_ms, PROCESS_CLOCK.cpu_ms() - started_cpu_ms
         self._last_build_ms = wall_ms
         step_down = self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=assembly.failures)
@@ -134,42 +138,26 @@ class BlockBuilder:
         reissued = dataclasses.replace(slow, block=block, batch=batch, execution=execution)
         return BuiltBlock(assembly=reissued, omissions=self._slow_block.omissions)
 
-    def _skip_set_aside(
-        self, actions: Sequence[ActionEnvelope], now_ms: int
-    ) -> tuple[Sequence[ActionEnvelope], list[Omission]]:
-        """Filter out the actions that recently crashed or timed out in an earlier block (were *set aside*).
 
-        Return the remaining actions, and an omission record for each action that was filtered out. Such an action is
-        back in the mempool if its sender has submitted it again, or if its gateway has missed the notice of the
-        failure. The failure is then reported again, without another execution.
-        """
-        if not self._set_aside:
-            return actions, []
-        set_aside = self._set_aside
-        expired = [action_id for action_id, (until_ms, _) in set_aside.items() if until_ms <= now_ms]
-        for action_id in expired:
-            del set_aside[action_id]
-        skipped = [set_aside[action.action_id][1] for action in actions if action.action_id in set_aside]
-        return [action for action in actions if action.action_id not in set_aside], skipped
+def can_execute(chain: ChainState, action: ActionEnvelope, *, header: HeaderInput, signer: Ed25519Signer) -> bool:
+    """Return whether this validator could propose an action in a block of its own. The block is discarded."""
+    if chain.sandbox is not None:
+        warm_up(chain.tree, chain.sandbox)
+    assembly = assemble_block(chain, [action], header, signer, clock=CLOCK)
+    omissions = [_log_failure(failure, header.proposer_id) for failure in assembly.failures]
+    return all(omission.action_id is None for omission in omissions)
 
-    def _record_failures(self, assembly: Assembly, now_ms: int) -> list[Omission]:
-        """Log each action or timer event that crashed or timed out during block assembly, and return their records.
 
-        The failed actions are also excluded from new blocks for ``SET_ASIDE_MS``.
-        """
-        omissions = []
-        for failure in assembly.failures:
-            omission = omission_of(failure)
-            omissions.append(omission)
-            description = describe_omission(omission, assembly.block.proposer_id)
-            traceback = None if failure.timed_out else failure.error
-            if (action := failure.action) is None:
-                log.error("%s", description, exc_info=traceback)
-                continue
-            names = action.action_kind, action.action_id, action.actor_id
-            log.error("%s (%s %s of agent %s)", description, *names, exc_info=traceback)
-            self._set_aside[action.action_id] = now_ms + SET_ASIDE_MS, omission
-        return omissions
+def _log_failure(failure: Failure, validator_id: str) -> Omission:
+    """Log an action or timer event that has crashed or timed out during block assembly, and return its record."""
+    omission = omission_of(failure)
+    traceback = None if failure.timed_out else failure.error
+    if (action := failure.action) is None:
+        log.error("%s", describe_omission(omission, validator_id), exc_info=traceback)
+    else:
+        names = action.action_kind, action.action_id, action.actor_id, describe_cause(omission)
+        log.error("failed to execute %s %s of agent %s: it %s", *names, exc_info=traceback)
+    return omission
 
 
 def _assemble(

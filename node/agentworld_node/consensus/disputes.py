@@ -1,8 +1,8 @@
-"""Gossip execution reports and dispute notices, so that work about which the validators disagree is left out.
+"""Gossip execution reports and notices, so that work which the validators cannot agree on or execute is left out.
 
-The decisions are in ``agentworld_core.ledger.disputes``. This module runs the executions and the timer that they need,
-and passes the results to the mempool, the gateway, the beat timer and the log. Its tasks sleep while nothing is
-disputed.
+The decisions are in ``agentworld_core.ledger.disputes`` and ``agentworld_core.ledger.set_aside``. This module runs the
+executions and the timer that they need, and passes the results to the mempool, the gateway, the beat timer and the log.
+Its tasks sleep while nothing is disputed.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from agentworld_core.ids import topic
 from agentworld_core.ledger.dispute_notices import (
     CAUSE,
     MAX_MESSAGE_BYTES,
+    NOTICE_VALID_MS,
     REMEDY,
-    ActionDisputed,
+    SUCCESSOR,
     DisputeNotice,
     Sides,
     Subject,
@@ -29,6 +30,8 @@ from agentworld_core.ledger.dispute_notices import (
 )
 from agentworld_core.ledger.disputes import is_next_beat
 from agentworld_core.ledger.execution_report import ExecutionReport, create_report
+from agentworld_core.ledger.omissions import SetAside
+from agentworld_core.ledger.set_aside import FailureNotice
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.omissions import OmissionExchange, identify_author
 from agentworld_node.ledger.ledger import Ledger
@@ -59,19 +62,34 @@ class DisputeExchange:
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "consensus.disputes")
         self._tracker = self.executor.disputes
+        self._set_aside = self.executor.set_aside
         self._owes_report = asyncio.Event()
+        self._may_owe_trial = asyncio.Event()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Subscribe to the validators' reports and notices, and start the tasks that follow disputes."""
         self.network.subscribe(self._topic, self._receive)
         tasks.create_task(self._review_forever(), name="disputes")
         tasks.create_task(self._report_forever(), name="execution-reports")
+        tasks.create_task(self._try_forever(), name="failed-actions")
+
+    def find_refusal(self, action_id: str) -> SetAside | None:
+        """Return the error for an action that a quorum is still announcing, or None."""
+        notices = self._tracker.notices
+        if not notices.is_settled(action_id):
+            return None
+        sides = notices.agreed_sides(monotonic_ms(), action_id, self.ledger.next_directory())
+        return None if sides is None else self._set_aside.build_error(action_id, sides)
 
     def _receive(self, peer_id: str, payload: bytes) -> bool:
         try:
             author_id = identify_author(self.ledger.next_directory(), peer_id)
-            if schema_table().get(schema_number(payload) or 0) is DisputeNotice:
+            kind = schema_table().get(schema_number(payload) or 0)
+            if kind is DisputeNotice:
                 self._count_notice(author_id, decode(DisputeNotice, payload, limit=MAX_MESSAGE_BYTES))
+            elif kind is FailureNotice:
+                notice = decode(FailureNotice, payload, limit=MAX_MESSAGE_BYTES)
+                self._set_aside.receive(monotonic_ms(), notice, author_id=author_id)
             else:
                 report = decode(ExecutionReport, payload, limit=MAX_MESSAGE_BYTES)
                 self._tracker.add_report(monotonic_ms(), author_id, report=report)
@@ -92,34 +110,62 @@ class DisputeExchange:
                 self._tracker.add_report(monotonic_ms(), self.node_id, report=report)
             self._owes_report.clear()
 
+    async def _try_forever(self) -> None:
+        """Execute the actions at which a proposer has failed in a worker thread, one at a time."""
+        while True:
+            await self._may_owe_trial.wait()
+            while (trial := self._set_aside.take_trial(monotonic_ms(), self.ledger.chain.next_height)) is not None:
+                if await self.executor.fails_to_execute(trial.action):
+                    action_id = trial.action.action_id
+                    self._set_aside.confirm_failure(monotonic_ms(), action_id, proposer_id=trial.proposer_id)
+                    self.executor.contested.set()
+            self._may_owe_trial.clear()
+
     async def _review_forever(self) -> None:
         contested = self.executor.contested
         while True:
             await contested.wait()
             contested.clear()
             await self._review()
-            if not self._tracker.is_idle:
+            if not (self._tracker.is_idle and self._set_aside.is_idle):
                 contested.set()
             await asyncio.sleep(REVIEW_SECONDS)
 
     async def _review(self) -> None:
         """Publish the reports and notices that are due, and update the work that this node holds or drops."""
+        if not (self._set_aside.is_idle and self._tracker.notices.is_idle):
+            await self.executor.admit_deferred()  # failed actions and their successors are looked up in the mempool
+            self._may_owe_trial.set()
         if self._tracker.next_to_report() is not None:
             self._owes_report.set()
         review = self._tracker.review(monotonic_ms(), self.network.connected())
         for warning in review.warnings:
             log.warning("%s", warning)
         self._note_undecided(review.undecided)
+        for action_id, sides in review.hopeless.items():
+            self._set_aside.announce(monotonic_ms(), action_id, sides=sides)
+        self._drop_repeats()
+        if self.executor.update_restrictions():
+            self.work_changed()
+        if self._set_aside.should_step_down(monotonic_ms()):
+            self.executor.too_slow.set()
         notice = self._tracker.notices.take_due_notice(monotonic_ms())
         if notice is not None:
             self._count_notice(self.node_id, notice)
-        for subject, sides in self._tracker.notices.settled().items():
-            if isinstance(subject, str) and self.executor.find_action(subject) is not None:
-                self.omissions.drop_action(subject, ActionDisputed(subject, sides))  # it was submitted again
-        if self.executor.update_restrictions():
-            self.work_changed()
-        for message in filter(None, (*review.reports, notice)):
+        # The failures go first, because they have the details for the error that the other notice may cause.
+        for message in filter(None, (*review.reports, self._set_aside.take_due_notice(monotonic_ms()), notice)):
             await publish(self.network, self._topic, encode(message))
+
+    def _drop_repeats(self) -> None:
+        """Drop the actions that have arrived again while they are set aside."""
+        for subject in self._tracker.notices.settled():
+            if isinstance(subject, str) and subject in self.executor.mempool and (error := self.find_refusal(subject)):
+                self._set_aside.note_repeat(monotonic_ms(), subject)
+                self._drop(subject, error)
+
+    def _drop(self, action_id: str, error: SetAside) -> None:
+        self._set_aside.vetoes.add(action_id, firm_until_ms=monotonic_ms() + NOTICE_VALID_MS)
+        self.omissions.drop_action(action_id, error)
 
     def _count_notice(self, author_id: str, notice: DisputeNotice) -> None:
         """Count a validator's notice, and set aside or postpone the work for which it completes a quorum."""
@@ -127,18 +173,23 @@ class DisputeExchange:
             monotonic_ms(), notice, author_id=author_id, directory=self.ledger.next_directory()
         )
         for subject, sides in settled.items():
-            if isinstance(subject, str):
-                problem = f"action {subject} was set aside: {describe_dispute('its result', sides)}; {REMEDY}"
+            if isinstance(subject, int):
+                self._postpone_beat(subject, sides)
+                self._count_once("agentworld_beats_postponed_total", sides, module="", cause=CAUSE)
+                continue
+            error = self._set_aside.build_error(subject, sides)
+            self._drop(subject, error)
+            if sides != SUCCESSOR:
+                problem = f"{error.message.replace('the action', f'action {subject}', 1)}; {error.administrator_remedy}"
                 log.error("%s", problem)
                 self.omissions.note_action_problem(problem)
-                self.omissions.drop_action(subject, ActionDisputed(subject, sides))
-                metric = "agentworld_actions_set_aside_total"
-            else:
-                self._postpone_beat(subject, sides)
-                metric = "agentworld_beats_postponed_total"
-            if sides and sides[0].validators[:1] == (self.node_id,):
-                # Only one node increments the metric, so that its sum over all nodes is the number of omissions.
-                self.metrics.count(metric, module="", cause=CAUSE)
+                module, cause = error.module_id or "", error.reason or ""
+                self._count_once("agentworld_actions_set_aside_total", sides, module=module, cause=cause)
+
+    def _count_once(self, metric: str, sides: Sides, *, module: str, cause: str) -> None:
+        """Increment a metric on only one node, so that its sum over all nodes is the number of omissions."""
+        if sides and sides[0].validators[:1] == (self.node_id,):
+            self.metrics.count(metric, module=module, cause=cause)
 
     def _note_undecided(self, undecided: Mapping[Subject, Sides]) -> None:
         """Tell the administrator about work that stays disputed, but that a silent validator could still decide."""

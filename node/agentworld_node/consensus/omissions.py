@@ -1,8 +1,8 @@
-"""Gossip omission notices, in which a proposer reports the actions and the beat that it left out of its block.
+"""Gossip omission notices, in which a proposer reports the beat that it left out of its block.
 
-A proposer sets an action aside, or postpones the beat (the periodic timer event), if executing it crashes or times out.
-On a notice, all nodes drop those actions from their mempools, report the reason to the senders, and postpone the beat
-too.
+A proposer postpones the beat (the periodic timer event) if executing it crashes or times out. On a notice, all nodes
+postpone the beat too. A proposer before 0.5.0 also names the actions that it has set aside. All nodes then drop those
+from their mempools, and report the reason to the senders.
 
 A notice takes effect only when its author's block is committed at the height that it names, and only once per height. A
 validator that cannot get a block committed therefore cannot remove actions from the mempools of other nodes.
@@ -101,7 +101,7 @@ class OmissionExchange:
         self.network.subscribe(self._topic, self._receive)
 
     async def announce(self, height: int, omissions: Sequence[Omission]) -> None:
-        """Gossip which actions or timer event this node failed to execute, and left out of its block at ``height``."""
+        """Gossip that this node failed to execute the timer event, and left it out of its block at ``height``."""
         notice = self._pending[height, self.node_id] = Omissions(height, tuple(omissions))
         await publish(self.network, self._topic, encode(notice))
 
@@ -145,13 +145,13 @@ class OmissionExchange:
         if omission.action_id is None:
             if block.timestamp_ms == self.ledger.chain.time_ms:  # otherwise the notice is late, and the beat has run
                 self.postpone_beat(problem)
-            metric = "agentworld_beats_postponed_total"
         else:
             self.note_action_problem(problem.replace("the action", f"action {omission.action_id}", 1))
             self.drop_action(omission.action_id, SetAside(omission, proposer_id))
-            metric = "agentworld_actions_set_aside_total"
         if proposer_id == self.node_id:
             # Only the proposer increments the metric, so that its sum over all nodes is the number of omissions.
-            self.metrics.count(metric, module=omission.module_id or "", cause=cause_of(omission))
+            self.metrics.count(
+                "agentworld_beats_postponed_total", module=omission.module_id or "", cause=cause_of(omission)
+            )
         else:
             log.info("block %d: %s", block.height, problem)

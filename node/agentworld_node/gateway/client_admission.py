@@ -22,6 +22,7 @@ from agentworld_core.errors import (
     RateLimited,
     Unsupported,
 )
+from agentworld_core.ledger.omissions import SuccessorSetAside
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Receipt
 from agentworld_core.ordering.deferred import BUSY_ACTIONS
 from agentworld_core.ordering.mempool import (
@@ -79,6 +80,8 @@ class ClientPolicy:
     """Returns the rate limit in actions per second, or 0 for no limit."""
     check_timestamp: Callable[[int], AgentWorldError | None] = lambda _timestamp_ms: None
     """Returns the error for a timestamp that this node's clock allows but the validators' clocks do not, or None."""
+    check_set_aside: Callable[[str], AgentWorldError | None] = lambda _action_id: None
+    """Returns the error for an action that the validators have just set aside, or None."""
     steady_leader: Callable[[], str | None] = lambda: None
     """Returns the peer id of the validator that is expected to propose the next block soon, or None."""
     has_outage: Callable[[], bool] = lambda: False
@@ -260,6 +263,8 @@ class ClientAdmission:
                     error = awaited_key_error(action, self.mempool.of_actor(action.actor_id)) or error
                 error = self._temporary_error(action, error, blocked_actors)
                 error = objection or error or self.policy.check_timestamp(action.timestamp_ms)
+                if error is None and (error := self.policy.check_set_aside(action.action_id)) is not None:
+                    blocked_actors.setdefault(action.actor_id, SuccessorSetAside())
                 if error is None and (busy := self.own_actions.refusal(action, source)) is not None:
                     blocked_actors.setdefault(action.actor_id, busy)
                 if error is None and source and action.actor_id not in blocked_actors:

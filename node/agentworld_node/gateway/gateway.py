@@ -8,7 +8,7 @@ Actions arrive by three paths, all of which end in the ``ActionPool``: from clie
 (``GossipAdmission``), and from the mempool file after a restart (``restore_actions``).
 
 An action leaves the mempool when it is committed, when it expires, when a committed action invalidates its nonce or
-key, or when the proposer sets it aside because it cannot be executed.
+key, or when the validators set it aside because it cannot be executed.
 """
 
 from __future__ import annotations
@@ -82,6 +82,8 @@ class GatewayRole:
     only_observes: bool = False
     has_players: Callable[[], bool] = lambda: False
     """Returns whether the world has player tokens."""
+    on_gossiped: Callable[[Sequence[ActionEnvelope]], None] = lambda _actions: None
+    """Called with the unverified actions of each gossip message."""
     policy: ClientPolicy = field(default_factory=ClientPolicy)
 
     def __post_init__(self) -> None:
@@ -107,6 +109,7 @@ class GatewayRole:
             validator=self.validator,
             priority=self.priority,
             has_players=self.has_players,
+            on_received=self.on_gossiped,
         )
         self.clients = ClientAdmission(
             pool=self._pool,
@@ -238,6 +241,10 @@ class GatewayRole:
         self.validator.work_changed()
         return to_retry
 
+    def is_own(self, action_id: str) -> bool:
+        """Return whether a client of this node has submitted a pending action."""
+        return action_id in self._own_actions
+
     def pending_actions(self) -> list[SavedAction]:
         """Return the mempool's actions in arrival order, in the form in which they are saved over a restart."""
         now_ms = monotonic_ms()
@@ -333,7 +340,7 @@ class GatewayRole:
             self.validator.work_changed()
 
     def set_aside(self, action_id: str, error: AgentWorldError) -> None:
-        """Drop an action that the proposer could not execute, and report ``error`` to its sender."""
+        """Drop an action that the validators have set aside, and report ``error`` to its sender."""
         if self.gossip.set_aside(action_id) or action_id in self.mempool:
             self._pool.drop(action_id, error)
             self.gossip.admit_overflow()
@@ -354,8 +361,9 @@ def _pending_id(result: SubmitResult) -> str | None:
 
 def _expired_error(action_id: str, expiry_ms: int) -> Expired:
     return Expired(
-        f"the action expired after more than {expiry_ms / 1000:g} s in this node's mempool",
+        f"the action, or an earlier one of its agent, expired after {expiry_ms / 1000:g} s in this node's mempool",
         field="action_id",
         value=action_id,
-        remedy="submit it again. Another node may still have it, but an action is executed at most once",
+        remedy="submit it again, before any later action of the agent. Another node may still commit it, but an action "
+        "is executed at most once",
     )

@@ -81,6 +81,7 @@ class GossipAdmission:
     validator: ValidatorRole
     priority: ExecutionPriority
     has_players: Callable[[], bool]
+    on_received: Callable[[Sequence[ActionEnvelope]], None]
 
     def __post_init__(self) -> None:
         self.ledger, self.mempool, self.deferred = self.pool.ledger, self.pool.mempool, self.pool.deferred
@@ -176,6 +177,7 @@ class GossipAdmission:
                 self._count_refused(actions)
                 self.scores.ban(peer_id, "action", now_ms, why=str(actions))
                 continue
+            self.on_received(actions)
             self._last_message_number += 1
             entries += [
                 GossipedAction(action, peer_id, self._last_message_number, now_ms)

@@ -22,6 +22,7 @@ from agentworld_core.ids import topic
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.dispute_notices import ActionDisputed, Dispute, DisputeNotice, DisputeSide
 from agentworld_core.ledger.execution_report import DIGEST_BYTES, ExecutionReport
+from agentworld_core.ledger.omissions import SuccessorSetAside
 from agentworld_core.messages import ActionBatch, ActionEnvelope, ProposalBody, Receipt, Round, WorldBlock
 from agentworld_core.signing import sign
 from agentworld_core.world.modules.apply import split_artifact
@@ -67,8 +68,6 @@ def with_dispute(kind: str) -> Callable[[Scenario], Scenario]:
             protocol_version=version,
             conditions=conditions,
             modules=has_beat,
-            # A proposer whose own sandbox faults sets the action aside without a dispute, so the leader must not vary.
-            leaseless=drawn.leaseless and kind != "faulting sandboxes",
             liars=0,
         )
 
@@ -142,26 +141,36 @@ class DisputeWorld(World):
         await self.expect([agent.act("agent.register", {"position": [0, 0]}) for agent in agents])
         return [agent.act("agent.move", {"to": [column, 1]}) for agent, column in zip(agents, columns, strict=True)]
 
+    async def submit(self, actions: Sequence[ActionEnvelope], *, seconds: float = LIMIT_SECONDS) -> list[SubmitResult]:
+        """Submit actions to the gateway, and return their results after at most ``seconds``."""
+
+        async def ask(node: Node) -> list[SubmitResult]:
+            return await node.gateway.wait_committed(await node.gateway.submit(actions), seconds=seconds)
+
+        began = self.loop.now
+        results = await self.machines["g0"].ask(ask, seconds=seconds + 5)
+        self.note("g0", "answers", f"{len(actions)} actions after {self.loop.now - began:.1f} s")
+        return results
+
     async def expect(
         self,
         actions: Sequence[ActionEnvelope],
         *,
         dropped: Sequence[ActionEnvelope] = (),
+        successors: Sequence[ActionEnvelope] = (),
         seconds: float = LIMIT_SECONDS,
     ) -> None:
         """Submit actions to the gateway. Check that the ``dropped`` ones are set aside, and the rest is committed."""
 
-        async def submit(node: Node) -> list[SubmitResult]:
-            return await node.gateway.wait_committed(await node.gateway.submit(actions), seconds=seconds)
-
-        began = self.loop.now
-        results = await self.machines["g0"].ask(submit, seconds=seconds + 5)
-        self.note("g0", "answers", f"{len(actions)} actions after {self.loop.now - began:.1f} s")
+        results = await self.submit(actions, seconds=seconds)
         for action, result in zip(actions, results, strict=True):
             if isinstance(result, Accepted) and not isinstance(result.receipt, Receipt):
                 raise Violation("DISPUTED", f"{action.actor_id}'s action still waits after {seconds:g} s")
             if action in dropped:
                 self._check_named(str(result) if isinstance(result, ActionDisputed) else "no error")
+            elif action in successors:
+                if not isinstance(result, SuccessorSetAside):
+                    raise Violation("DISPUTED", f"{action.actor_id}'s action follows a dropped one, but got: {result}")
             elif isinstance(result, AgentWorldError):
                 raise Violation("DROPPED", f"{action.actor_id}'s action is not disputed, but got: {result}")
 
@@ -236,13 +245,13 @@ class DisputeWorld(World):
 
 
 async def two_against_two(world: DisputeWorld) -> None:
-    """One action differs among others. Its agent's next action is committed, and a resubmission is refused."""
+    """One action differs among others. Its agent's next action is dropped with it, and a resubmission is refused."""
     before, after = await world.create_moves([PLAIN, PLAIN])
     agent = (await _register(world, "mallory")).agent
     bad, following = (agent.act("agent.move", {"to": [column, 1]}) for column in (DIFFERS, PLAIN))
     alone = agent.act("agent.move", {"to": [DIFFERS, 2]})
     world.split_evenly()
-    await world.expect([before, bad, following, after], dropped=[bad])
+    await world.expect([before, bad, following, after], dropped=[bad], successors=[following])
     await world.expect_reported(lambda node: node.omissions.action_problem)
     await world.expect([alone], dropped=[alone])
     await world.expect([alone], dropped=[alone], seconds=1)

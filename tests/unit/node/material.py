@@ -118,7 +118,8 @@ def revocation(key_id: str, *, by: str = "gov", reason: str = "leaked") -> Revoc
 
 
 def agent(name: str) -> Agent:
-    return Agent(signer(name), world_id=WORLD, actor_id=name)
+    # The clock is looked up at each call, so that it follows the virtual time of a test.
+    return Agent(signer(name), world_id=WORLD, actor_id=name, clock=lambda: time.time_ns())  # noqa: PLW0108
 
 
 def registrations(count: int, *, prefix: str = "a") -> tuple[list[Agent], list[ActionEnvelope]]:

@@ -193,9 +193,7 @@ class Validator:
             self.tracker.add_report(now_ms, name, report=dataclasses.replace(heard, block_hash=self.block_hash))
 
     def announced(self, now_ms: int, connected: Sequence[str] = EVERYONE) -> list[str]:
-        self.tracker.review(now_ms, [f"peer-{name}" for name in connected])
-        notice = self.tracker.notices.take_due_notice(now_ms)
-        return [] if notice is None else [action_id for dispute in notice.disputes for action_id in dispute.action_ids]
+        return list(self.tracker.review(now_ms, [f"peer-{name}" for name in connected]).hopeless)
 
 
 class TestTracker:

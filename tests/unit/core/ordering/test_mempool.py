@@ -220,6 +220,14 @@ def test_only_actions_older_than_the_expiry_are_dropped() -> None:
     assert [item.action for item in mempool] == [action("a", 1)]
 
 
+def test_the_later_actions_of_an_agent_expire_with_the_earlier_one() -> None:
+    mempool = Mempool(MempoolLimits(expiry_ms=100), BatchLimits())
+    mempool.add(action("a", 2), now_ms=0)
+    for name, nonce in (("a", 1), ("a", 3), ("b", 3)):
+        mempool.add(action(name, nonce), now_ms=100)
+    assert mempool.expire(101) == [action("a", 2), action("a", 3)]
+
+
 def test_zero_expiry_disables_expiration() -> None:
     mempool = Mempool(MempoolLimits(expiry_ms=0), BatchLimits())
     mempool.add(action("a", 1))

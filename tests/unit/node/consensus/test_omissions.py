@@ -71,11 +71,12 @@ def beats(world: MemoryWorld) -> int:
     return BeatRecord.read(world.nodes["g0"].node.ledger.chain.tree).beat
 
 
-async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(tmp_path: Path) -> None:
+async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: Path) -> None:
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         actions = [ada.act("job.run", cost) for cost in ({}, {"fail": True}, {})]
         before, failed, after = await client.submit(actions, wait=True)
-        assert (before["ok"], after["ok"]) == (True, True)
+        assert (before["ok"], after["error"]["code"], after["error"]["reason"]) == (True, "set_aside", "earlier_action")
+        assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
         error = failed["error"]
         assert (error["code"], error["reason"], error["module_id"]) == ("set_aside", "error", "jobs")
         with pytest.raises(GatewayError) as caught:

@@ -1,0 +1,283 @@
+"""Decide which actions a validator announces, so that a quorum can set them aside (see ``dispute_notices``).
+
+A validator announces an action in three cases:
+
+- The validators disagree about its result (see ``disputes``).
+- The validator has failed to execute it. A proposer's failure makes the others try the action too. If only one machine
+  is at fault, the announcement gets no quorum, and another proposer commits the action.
+- It is a *successor*: a later action of the same agent, signed before the agent could know of the failure. It may
+  depend on the failed action, and its commit would use up that action's nonce.
+
+**An action that a quorum has announced cannot be committed.** Each announcement comes with a veto (see ``vetoes``), and
+waits while the action is in an undecided block that this validator may have voted for. Any block with the action would
+need the prevote of a validator that has announced it.
+
+Times are milliseconds of a monotonic clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated
+
+from agentworld_core.bounded_dict import BoundedDict
+from agentworld_core.codec import U64, Hash, items_up_to, message
+from agentworld_core.dataclass import dataclass
+from agentworld_core.ledger.dispute_notices import (
+    MAX_SUBJECTS,
+    NOTICE_REPEAT_MS,
+    NOTICE_VALID_MS,
+    SUCCESSOR,
+    ActionDisputed,
+    DisputeSide,
+    Sides,
+)
+from agentworld_core.ledger.disputes import DisputeTracker
+from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, SetAside, SuccessorSetAside
+from agentworld_core.ledger.vetoes import Vetoes
+from agentworld_core.messages import MAX_MEMBERS, ActionEnvelope
+from agentworld_core.ordering.mempool import Mempool, PendingAction
+
+CONFIRMATION_MS = 6000
+"""A leader steps down if no quorum has confirmed its failure after this time, which covers three timeouts."""
+MAX_CLOCK_ERROR_MS = 600_000
+"""A timestamp that is further from the arrival of its action does not come from a running clock."""
+
+
+@message(88, "failure_notice")
+class FailureNotice:
+    """A validator's notice of the actions that it could not execute as a proposer, or has refused to vote for."""
+
+    height: U64  #: the height of the block that it was building at its latest failure
+    failures: Annotated[tuple[Omission, ...], items_up_to(MAX_OMISSIONS)]  #: the other validators try these actions
+    vetoed_ids: Annotated[tuple[Hash, ...], items_up_to(MAX_SUBJECTS)]  #: proposed actions that it had set aside
+
+
+@dataclass(frozen=True, kw_only=True)
+class Trial:
+    """An action that this validator must try to execute, because a proposer has failed to."""
+
+    action: ActionEnvelope
+    proposer_id: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Gap:
+    """An announced action. ``signed_before_ms`` is a time that its agent's clock had reached at the announcement."""
+
+    actor_id: str
+    public_key: bytes
+    nonce: int
+    signed_before_ms: int | None
+
+
+@dataclass(kw_only=True, eq=False)
+class SetAsideTracker:
+    """Turns failures and final disputes into announcements and vetoes."""
+
+    own_id: str
+    disputes: DisputeTracker
+    mempool: Mempool
+    is_committed: Callable[[str], bool]
+    is_own: Callable[[str], bool]
+    """Returns whether a client of this node has submitted the action, and has not been told that it was dropped."""
+
+    def __post_init__(self) -> None:
+        self.vetoes = Vetoes()
+        self._notices = self.disputes.notices
+        self._unannounced: BoundedDict[str, Sides] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._gaps: BoundedDict[str, _Gap] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._failures: BoundedDict[str, Omission] = BoundedDict(max_size=MAX_OMISSIONS)
+        self._failed_height = 0
+        self._step_down_at_ms: BoundedDict[str, int] = BoundedDict(max_size=MAX_OMISSIONS)
+        self._tried_until_ms: BoundedDict[str, int] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._objected_ids: tuple[str, ...] = ()
+        self._objected_until_ms = 0
+        self._heard: BoundedDict[str, tuple[int, FailureNotice]] = BoundedDict(max_size=MAX_MEMBERS)
+        self._causes: BoundedDict[tuple[str, str], Omission] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._publish_at_ms = 0
+        self._held_ids: frozenset[str] = frozenset()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing waits for a timeout or for the other validators."""
+        return not (self._unannounced or self._failures or self._objected_ids or self._heard or self._held_ids)
+
+    # Failures
+
+    def note_failure(self, now_ms: int, omission: Omission, *, height: int) -> None:
+        """Record that this validator has failed to execute an action while it built the block at ``height``."""
+        assert omission.action_id is not None
+        self._failures[omission.action_id] = self._causes[self.own_id, omission.action_id] = omission
+        self._failed_height, self._publish_at_ms = height, now_ms
+        self.confirm_failure(now_ms, omission.action_id, proposer_id=self.own_id)
+
+    def confirm_failure(self, now_ms: int, action_id: str, *, proposer_id: str) -> None:
+        """Announce an action that fails on this validator as it did on the proposer."""
+        self._step_down_at_ms[action_id] = now_ms + CONFIRMATION_MS
+        self.announce(now_ms, action_id, sides=(DisputeSide((proposer_id,), (), True),))
+
+    def receive(self, now_ms: int, notice: FailureNotice, *, author_id: str) -> None:
+        """Replace the notice of another validator."""
+        self._heard[author_id] = now_ms + NOTICE_VALID_MS, notice
+        self._causes.set_all(((author_id, failure.action_id or ""), failure) for failure in notice.failures)
+
+    def take_trial(self, now_ms: int, next_height: int) -> Trial | None:
+        """Return a pending action that a proposer has failed to execute, and that this validator has not tried yet."""
+        for author_id, (_, notice) in self._heard.items():
+            for failure in notice.failures if notice.height <= next_height else ():
+                action_id = failure.action_id or ""
+                entry = self.mempool.get(action_id)
+                is_new = self._tried_until_ms.get(action_id, now_ms) <= now_ms and not self._is_announcing(action_id)
+                if entry is not None and is_new:
+                    self._tried_until_ms[action_id] = now_ms + SET_ASIDE_MS // 2
+                    self._heard.move_to_end(author_id)  # a liar's notice must not delay the others
+                    return Trial(action=entry.action, proposer_id=author_id)
+        return None
+
+    def should_step_down(self, now_ms: int) -> bool:
+        """Return whether an action that fails on this validator needs another leader, because it is still pending."""
+        for action_id in [action_id for action_id in self._step_down_at_ms if action_id not in self._held_ids]:
+            del self._step_down_at_ms[action_id]
+        if all(now_ms < due_ms for due_ms in self._step_down_at_ms.values()):
+            return False
+        self._step_down_at_ms.update(dict.fromkeys(self._step_down_at_ms, now_ms + 2 * CONFIRMATION_MS))
+        return True
+
+    def take_due_notice(self, now_ms: int) -> FailureNotice | None:
+        """Return this validator's notice if it has changed or must be repeated, and otherwise None."""
+        if not (self._failures or self._objected_ids) or now_ms < self._publish_at_ms:
+            return None
+        self._publish_at_ms = now_ms + NOTICE_REPEAT_MS
+        return FailureNotice(self._failed_height, tuple(self._failures.values()), self._objected_ids)
+
+    def build_error(self, action_id: str, sides: Sides) -> SetAside:
+        """Return the error for the sender of an action that a quorum has announced with these sides."""
+        match sides:
+            case ():
+                return SuccessorSetAside()
+            case (DisputeSide(validators=(proposer_id,), failed=True),):
+                cause = self._causes.get((proposer_id, action_id), Omission(action_id, None, False))
+                return SetAside(cause, proposer_id)
+        return ActionDisputed(action_id, sides)
+
+    # Announcements
+
+    def announce(self, now_ms: int, action_id: str, *, sides: Sides) -> None:
+        """Veto an action, and have ``advance`` announce it as soon as that is safe."""
+        self._unannounced[action_id] = sides
+        if not self._notices.is_announcing(action_id):
+            self.vetoes.add(action_id, firm_until_ms=now_ms + SET_ASIDE_MS)
+
+    def note_repeat(self, now_ms: int, action_id: str) -> None:
+        """Announce the successors that have arrived with a dropped action, from a gateway that missed the notices."""
+        if (gap := self._gaps.get(action_id)) is not None:
+            self._announce_successors(now_ms, self._later_actions(gap))
+
+    def advance(self, now_ms: int, next_height: int) -> frozenset[str]:
+        """Update the announcements and the vetoes, and return the pending actions that must not be proposed.
+
+        Also remove the vetoed actions that no gateway repeats from the mempool. They would block their agents.
+        """
+        if self.is_idle and not self.vetoes:
+            return self._held_ids
+        self._expire(now_ms)
+        self._follow_gaps(now_ms)
+        self._announce_decided(now_ms, next_height)
+        self._adopt_vetoes(now_ms, next_height)
+        self.vetoes.note_resent(now_ms, [action_id for action_id in self._vetoed_pending() if self.is_own(action_id)])
+        self.mempool.remove([key for key in self._vetoed_pending() if self.vetoes.is_abandoned(now_ms, key)])
+        self._held_ids = frozenset(self._vetoed_pending())
+        return self._held_ids
+
+    def _vetoed_pending(self) -> list[str]:
+        if len(self.vetoes) < len(self.mempool):
+            return [action_id for action_id in self.vetoes if action_id in self.mempool]
+        return self.find_vetoed(entry.action for entry in self.mempool)
+
+    def _is_announcing(self, action_id: str) -> bool:
+        return action_id in self._unannounced or self._notices.is_announcing(action_id)
+
+    def _announce_decided(self, now_ms: int, next_height: int) -> None:
+        """Announce the waiting actions that are in no undecided block, and their successors."""
+        cases = self.disputes.cases_at(next_height) if self._unannounced else []
+        undecided = {action.action_id for case in cases for action in case.batch.actions}
+        while ready := [action_id for action_id in self._unannounced if action_id not in undecided]:
+            for action_id, sides in [(action_id, self._unannounced.pop(action_id)) for action_id in ready]:
+                if self.is_committed(action_id) or not self._notices.announce(now_ms, action_id, sides=sides):
+                    continue
+                self.vetoes.add(action_id, firm_until_ms=now_ms + SET_ASIDE_MS)
+                if sides != SUCCESSOR and (entry := self.mempool.get(action_id)) is not None:
+                    gap = self._gaps[action_id] = _build_gap(entry, now_ms)
+                    self._announce_successors(now_ms, self._later_actions(gap))
+
+    def _follow_gaps(self, now_ms: int) -> None:
+        """Announce the successors that have arrived after the announcement of the earlier action.
+
+        An action that its agent signs after it has got the error must be committed. Only the timestamp, or another
+        validator that had the action in time, can show that this is not the case.
+        """
+        for action_id, gap in self._gaps.items():
+            is_dropped = self._notices.is_settled(action_id)
+            for action in self._later_actions(gap):
+                is_early = gap.signed_before_ms is not None and action.timestamp_ms < gap.signed_before_ms
+                if (is_early and is_dropped) or self._notices.is_named_successor(action.action_id):
+                    self._announce_successors(now_ms, [action])
+
+    def _later_actions(self, gap: _Gap) -> list[ActionEnvelope]:
+        pending = self.mempool.of_actor(gap.actor_id)
+        return [action for action in pending if action.public_key == gap.public_key and action.nonce > gap.nonce]
+
+    def _announce_successors(self, now_ms: int, actions: Iterable[ActionEnvelope]) -> None:
+        for action in actions:
+            if not self._is_announcing(action.action_id):
+                self.announce(now_ms, action.action_id, sides=SUCCESSOR)
+
+    # Vetoes
+
+    def find_vetoed(self, actions: Iterable[ActionEnvelope]) -> list[str]:
+        """Return the ids of the vetoed actions among these."""
+        return [action.action_id for action in actions if action.action_id in self.vetoes] if self.vetoes else []
+
+    def note_objection(self, now_ms: int, action_ids: Sequence[str]) -> None:
+        """Record the actions for which this validator has refused to prevote a block, so that its proposer is told."""
+        self._objected_ids, self._objected_until_ms = tuple(action_ids[:MAX_SUBJECTS]), now_ms + NOTICE_VALID_MS
+        self._publish_at_ms = now_ms
+
+    def is_contested(self, height: int) -> bool:
+        """Return whether a block of this height has a vetoed action."""
+        return any(self.find_vetoed(case.batch.actions) for case in self.disputes.cases_at(height))
+
+    def _adopt_vetoes(self, now_ms: int, next_height: int) -> None:
+        """Veto the actions for which another validator has refused a block of this one.
+
+        The round must have failed, so a liar alone achieves nothing.
+        """
+        objected = {action_id for _, notice in self._heard.values() for action_id in notice.vetoed_ids}
+        for case in self.disputes.cases_at(next_height) if objected else ():
+            if case.has_failed and case.block.proposer_id == self.own_id:
+                for action in case.batch.actions:
+                    if action.action_id in objected:
+                        self.vetoes.add(action.action_id, firm_until_ms=now_ms + NOTICE_VALID_MS)
+
+    def _expire(self, now_ms: int) -> None:
+        self.vetoes.expire(now_ms)
+        for table in (self._gaps, self._failures):
+            for action_id in [action_id for action_id in table if not self._is_announcing(action_id)]:
+                del table[action_id]
+        for author_id in [author_id for author_id, (until_ms, _) in self._heard.items() if until_ms <= now_ms]:
+            del self._heard[author_id]
+        if self._objected_until_ms <= now_ms:
+            self._objected_ids = ()
+
+
+def _build_gap(entry: PendingAction, now_ms: int) -> _Gap:
+    """Describe an action that is announced now. It was signed before it arrived, whatever its agent's clock shows."""
+    action = entry.action
+    has_clock = abs(action.timestamp_ms - entry.accepted_at_ms) <= MAX_CLOCK_ERROR_MS
+    return _Gap(
+        actor_id=action.actor_id,
+        public_key=action.public_key,
+        nonce=action.nonce,
+        signed_before_ms=action.timestamp_ms + now_ms - entry.since_ms if has_clock else None,
+    )
