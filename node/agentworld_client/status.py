@@ -430,6 +430,8 @@ class NodeStatus:
     Empty if that has not happened in the last five minutes.
     """
     mempool_actions: int = _json_field(_number, "mempool.actions")
+    throttled_players: tuple[str, ...] = _json_field(_texts, "mempool.throttled_players")
+    """The first 64 players whose actions wait for a turn after expensive calls; 0.4.0 does not report them."""
     connected_peers: tuple[str, ...] = _json_field(_texts, "peers.connected")
     expected_peers: int = _json_field(_number, "peers.expected")
     link_problem: str = _json_field(_sentence, "peers.link_problem")

@@ -23,6 +23,10 @@ METRICS: dict[str, tuple[str, str]] = {
         "Number of members in a key rotation, whose previous and new signing keys are both valid",
     ),
     "agentworld_mempool_actions": ("gauge", "Number of pending actions in the mempool"),
+    "agentworld_throttled_players": (
+        "gauge",
+        "Number of players whose pending actions wait for a turn, because their calls are expensive",
+    ),
     "agentworld_peers_connected": ("gauge", "Number of connected peers"),
     "agentworld_peer_round_trip_seconds": (
         "gauge",

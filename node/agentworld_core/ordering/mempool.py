@@ -10,7 +10,8 @@ backlog. Then sources, their clients and their senders are served round-robin (s
 or peer from which an action arrived. A *client* is one of the addresses behind a peer (see ``origins``). A *sender* is
 a signing key, together with the keys that arrived in the same request. A key stays with one sender while it has pending
 actions, regardless of their source. An agent with a player token is a source of its own (see ``agent_source``).
-Agents that cause much work are *throttled* while others are active: they share short turns (see ``work_shares``).
+Such *players* are *throttled* if they cause much work while others are active: they share short turns (see
+``work_shares``). Other clients never are, because their requests can have several agents and must keep their order.
 
 **Limits.** A full mempool refuses new actions instead of evicting old ones, so a sender cannot displace earlier actions
 by sending more. The last part of each limit is reserved for senders that have few pending actions.
@@ -29,6 +30,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import field
 from itertools import chain
 
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import ActorLimit, Busy, NonceUsed, TooLarge
@@ -36,7 +38,13 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
 from agentworld_core.ordering.gap_clock import GapClock, Transit
 from agentworld_core.ordering.turns import Queue, round_robin
-from agentworld_core.ordering.work_shares import MIN_BLOCK_REST_MS, TURN_WORK, TURN_WORK_PER_AGENT, WorkShares
+from agentworld_core.ordering.work_shares import (
+    MAX_AGENTS,
+    MIN_BLOCK_REST_MS,
+    TURN_WORK,
+    TURN_WORK_PER_AGENT,
+    WorkShares,
+)
 from agentworld_core.world.actions import AGENT_REGISTER, envelope_id
 
 SMALL_GAP_WAIT_MS = 500
@@ -193,7 +201,9 @@ class Mempool:
         """The actions that are disputed or vetoed. No batch takes them, or later actions of their actors."""
         self.gap_clock = GapClock()
         self.transit = Transit()
-        self.shares = WorkShares(min_rest_ms=MIN_BLOCK_REST_MS)
+        # The agents whose latest action came with a player token.
+        self._players: BoundedDict[str, None] = BoundedDict(max_size=MAX_AGENTS)
+        self.shares = WorkShares(min_rest_ms=MIN_BLOCK_REST_MS, is_player=self._players.__contains__)
         self.block_interval_ms = 0
         self._arrivals: dict[str, PendingAction] = {}
         # Indexed by actor id, then by public key. Any key may sign for an actor id that is not registered yet, and must
@@ -280,6 +290,9 @@ class Mempool:
         self._check_action(action, actor, size=size, limit_factor=limit_factor)
         if is_agent_source(source):
             self._check_agent_share(action, self._find_client(source, client), size, limit_factor=limit_factor)
+            self._players[action.actor_id] = None
+        elif self._players:
+            self._players.pop(action.actor_id, None)
         key = self._keys.get(action.public_key)
         if key is not None:
             sender = key.sender
@@ -491,35 +504,37 @@ class Mempool:
 
     def is_ready(self, now_ms: int) -> bool:
         """Return whether any pending action can go into a batch now, without waiting for a lower nonce or a turn."""
-        throttled = self._throttled(now_ms)
+        throttled = self.throttled(now_ms)
         if throttled and next(self._heavy_turn(throttled, now_ms), None) is not None:
             return True
         return next(self._ready(self._without(throttled, self._arrivals), now_ms), None) is not None
 
     def rest_ms(self, now_ms: int) -> int:
         """Return the time until the next turn if all pending actions are throttled, and otherwise 0."""
-        if len(self._throttled(now_ms)) < len(self._actors):
+        if len(self.throttled(now_ms)) < len(self._actors):
             return 0
         return max(0, self.shares.rest_until_ms - now_ms)
 
     def oldest(self, now_ms: int) -> PendingAction | None:
         """Return the action that arrived first, apart from throttled ones, whose wait indicates no problem."""
-        return self._arrivals.get(next(iter(self._without(self._throttled(now_ms), self._arrivals)), ""))
+        return self._arrivals.get(next(iter(self._without(self.throttled(now_ms), self._arrivals)), ""))
 
-    def _throttled(self, now_ms: int) -> Collection[str]:
-        """Return the agents whose pending actions must wait for a turn, in the order in which they are served."""
+    def throttled(self, now_ms: int) -> Collection[str]:
+        """Return the players whose pending actions must wait for a turn, in the order in which they are served."""
         shares = self.shares
         if not shares.queue or not any(map(shares.is_light, shares.active_agents(now_ms))):
             return ()
         return dict.fromkeys(actor_id for actor_id in shares.queue if self._may_throttle(actor_id, now_ms))
 
     def _may_throttle(self, actor_id: str, now_ms: int) -> bool:
-        """Return whether an agent has pending actions, and none is for governance or in danger of expiring."""
+        """Return whether an agent's next action is a player's, and is neither for governance nor about to expire."""
         actors = self._actors.get(actor_id)
         if actors is None or not self.governance_keys.isdisjoint(actors):
             return False
-        first_ids = (actor.actions[actor.nonces[0]][0].action_id for actor in actors.values())
-        waited_ms = now_ms - min(self._arrivals[action_id].since_ms for action_id in first_ids)
+        firsts = [self._arrivals[actor.actions[actor.nonces[0]][0].action_id] for actor in actors.values()]
+        if not all(is_agent_source(entry.source) for entry in firsts):
+            return False
+        waited_ms = now_ms - min(entry.since_ms for entry in firsts)
         return not self.limits.expiry_ms or waited_ms < self.limits.expiry_ms // 2
 
     def _without(self, throttled: Collection[str], action_ids: Iterable[str]) -> Iterable[str]:
@@ -568,7 +583,7 @@ class Mempool:
 
     def _scheduled(self, now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
         """Yield each action that may be executed now with its encoded size, starting with governance actions."""
-        throttled = self._throttled(now_ms)
+        throttled = self.throttled(now_ms)
 
         def read(queue: Queue) -> Iterator[tuple[ActionEnvelope, int]]:
             return self._ready(self._without(throttled, queue.action_ids), now_ms)

@@ -96,6 +96,10 @@ class OriginAnnouncer:
         for key in keys:
             self._announced.pop(key, None)
 
+    def forget_all(self) -> None:
+        """Announce every key again with its next action. A restarted leader would otherwise not know the players."""
+        self._announced = {}
+
     def _number(self, source: str) -> int:
         if source not in self._numbers:
             self._numbers[source] = self._next_number | (AGENT_FLAG if is_agent_source(source) else 0)

@@ -7,7 +7,7 @@ most of the time.
 The work of a call above ``FREE_WORK`` is a debt, which the agent repays while it has nothing waiting. An agent with a
 large debt is *heavy*. An agent is *light* if it would not be heavy even if it repaid half as fast. The gap between the
 two keeps equally busy agents from holding each other back. While a light agent is active, all heavy agents share one
-short *turn*, which is followed by a *rest*. Otherwise nothing is held back.
+short *turn*, which is followed by a *rest*. Otherwise nothing is held back. Only a player can be heavy.
 
 Every validator keeps these accounts from the blocks that it has executed, so a new leader continues where the old one
 stopped, and a follower expects no block during a rest. The accounts need not agree, and never change a result.
@@ -16,7 +16,7 @@ stopped, and a follower expects no block during a rest. The accounts need not ag
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
@@ -74,7 +74,8 @@ class _Account:
 class WorkShares:
     """The accounts of the agents that have made expensive calls, and the end of the heavy agents' rest."""
 
-    def __init__(self, *, min_rest_ms: int = 0):
+    def __init__(self, *, min_rest_ms: int = 0, is_player: Callable[[str], bool] = lambda _agent_id: True):
+        self._is_player = is_player
         self.rest_until_ms = 0
         self._min_rest_ms = min_rest_ms
         self._accounts: BoundedDict[str, _Account] = BoundedDict(max_size=MAX_AGENTS)
@@ -109,7 +110,7 @@ class WorkShares:
         for agent_id, work in calls:
             if work > FREE_WORK or agent_id in self._accounts:
                 account = self._charge_agent(agent_id, work, now_ms=now_ms, is_waiting=agent_id in waiting)
-                if work > FREE_WORK and account.debt > HEAVY_DEBT:
+                if work > FREE_WORK and self._is_heavy(agent_id, account):
                     heavy_work += work
         # A rest is never extended, or a stream of agents that are just becoming heavy could starve the others.
         if heavy_work and now_ms >= self.rest_until_ms:
@@ -145,7 +146,11 @@ class WorkShares:
         self._requeue(agent_id, account)
         return account
 
+    def _is_heavy(self, agent_id: str, account: _Account) -> bool:
+        # All agents have accounts, because a follower may execute an action without learning who has sent it.
+        return account.debt > HEAVY_DEBT and self._is_player(agent_id)
+
     def _requeue(self, agent_id: str, account: _Account) -> None:
         self.queue.pop(agent_id, None)
-        if account.is_waiting and account.debt > HEAVY_DEBT:
+        if account.is_waiting and self._is_heavy(agent_id, account):
             self.queue[agent_id] = None

@@ -20,6 +20,7 @@ from agentworld_client.status import (
     MemberSeen,
     NodeStatus,
 )
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.engine import engine_name
 from agentworld_core.consensus.equivocation import offender_of, slot_of
 from agentworld_core.consensus.events import LockedValue
@@ -35,6 +36,8 @@ from agentworld_node.network.interface import Link
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
+
+MAX_NAMED_PLAYERS = 64
 
 
 class StatusReporter:
@@ -102,6 +105,7 @@ class StatusReporter:
             beat_problem=node.omissions.beat_problem,
             action_problem=node.omissions.action_problem,
             mempool_actions=len(node.mempool),
+            throttled_players=tuple(sorted(node.mempool.throttled(monotonic_ms()))[:MAX_NAMED_PLAYERS]),
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
             link_problem=link_problem(snapshot),
@@ -310,6 +314,7 @@ def register_gauges(node: Node) -> None:
     )
     gauge("agentworld_evidence", lambda: len(ledger.evidence))
     gauge("agentworld_mempool_actions", lambda: len(node.mempool))
+    gauge("agentworld_throttled_players", lambda: len(node.mempool.throttled(monotonic_ms())))
     gauge("agentworld_peers_connected", lambda: len(node.network.connected()))
     gauge("agentworld_writer", lambda: int(node.lease is not None and node.lease.is_held))
     gauge("agentworld_lease_term", lambda: node.writer()[1])

@@ -46,6 +46,7 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 ("signing key", document["signing"]["active_key_id"] or "-"),
                 ("sync", _describe_sync(node_status)),
                 ("mempool", document["mempool"]["actions"]),
+                *_throttled_players(node_status),
                 ("progress", document["consensus"]["message"]),
                 *_link_problems(node_status),
                 *_proposer_problems(node_status, world),
@@ -62,6 +63,11 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
 def describe_clocks(status: NodeStatus) -> list[str]:
     """Return a message with a remedy for each clock skew that a node reports."""
     return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
+
+
+def _throttled_players(status: NodeStatus) -> list[tuple[str, str]]:
+    players = status.throttled_players
+    return [("throttled", f"{listing(players)}, because of expensive calls")] if players else []
 
 
 def _link_problems(status: NodeStatus) -> list[tuple[str, str]]:

@@ -241,6 +241,7 @@ class OwnActions:
             has_dropped = dropped > peer.dropped_messages and peer.window.link.undelivered_bytes < MIN_WINDOW_BYTES
             if has_dropped or previous.get(peer_id) is not peer:
                 peer.dropped_messages, peer.missing = dropped, Backlog(self._sent().values())
+                self._announcer.forget_all()
                 if peer_id == self._leader_id and self._leader_only:
                     self._leader_id, self._is_outbox_for_all = "", True
 

@@ -67,7 +67,7 @@ DOCUMENT: dict[str, Any] = {
     "sync": {"state": "lagging", "reason": "1 block behind", "lag": 1, "regaining": True, "network_height": 8},
     "consensus": {"state": "Prevotes", "message": "waits", "stalled": True},
     "proposer": {"beat_problem": "the beat is postponed", "action_problem": "an action was set aside"},
-    "mempool": {"actions": 6},
+    "mempool": {"actions": 6, "throttled_players": ["eve"]},
     "peers": {"connected": ["12D4", "12D5"], "expected": 3, "link_problem": "the link to aurora-1 is slow"},
     "members": [
         {
@@ -179,6 +179,7 @@ STATUS = NodeStatus(
     beat_problem="the beat is postponed",
     action_problem="an action was set aside",
     mempool_actions=6,
+    throttled_players=("eve",),
     connected_peers=("12D4", "12D5"),
     expected_peers=3,
     link_problem="the link to aurora-1 is slow",

@@ -12,7 +12,7 @@ from statistics import median
 
 import pytest
 
-from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
+from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits, agent_source
 from agentworld_core.ordering.work_shares import ACTIVE_MS, MAX_AGENTS, MAX_REST_MS, WorkShares
 from tests.unit.core.ordering.actions import action
 
@@ -30,13 +30,15 @@ class Leader:
         self.latencies: dict[str, list[int]] = defaultdict(list)
         self._sent: Counter[str] = Counter()
 
-    def send(self, name: str, count: int = 1, *, at_ms: int | None = None, kind: str = "job.run") -> None:
+    def send(
+        self, name: str, count: int = 1, *, at_ms: int | None = None, kind: str = "job.run", source: str = ""
+    ) -> None:
         for _ in range(count):
             self._sent[name] += 1
             nonce = self._sent[name]
             action_id = f"{name}/{nonce}".encode().hex().zfill(64)
             sent = dataclasses.replace(template(name), nonce=nonce, action_id=action_id, action_kind=kind)
-            self.mempool.add(sent, now_ms=self.now_ms if at_ms is None else at_ms)
+            self.mempool.add(sent, source=source or agent_source(name), now_ms=self.now_ms if at_ms is None else at_ms)
 
     def run_until(self, end_ms: int) -> None:
         mempool = self.mempool
@@ -114,6 +116,30 @@ def test_cheap_calls_and_governance_cause_no_rest(work, governor):
     leader.send("busy", 250)
     leader.play("ada", count=10, pause_ms=500)
     assert leader.rested_ms == 0
+
+
+@pytest.mark.parametrize("source", ["client 127.0.0.1", "client token team", "peer gateway"])
+@pytest.mark.parametrize("was_player", [False, True])
+def test_a_request_without_a_player_token_keeps_its_order(source, was_player):
+    leader = Leader({"host": CHEAP, "busy": FULL})
+    leader.send("host", source=source)
+    leader.send("busy", 19, source="" if was_player else source)
+    leader.run_until(1)
+    leader.send("busy", 10, source=source)
+    leader.send("host", source=source)
+    leader.send("busy")
+    assert [taken.actor_id for taken in leader.mempool.take_batch(leader.now_ms)][:11] == [*["busy"] * 10, "host"]
+
+
+def test_expensive_calls_without_a_player_token_do_not_starve_a_throttled_player():
+    leader = Leader({"ada": CHEAP, "player": FULL, "simulation": FULL})
+    leader.send("ada")
+    leader.send("player", 23)
+    leader.run_until(1)
+    leader.send("simulation", 250, source="client token team")
+    assert list(leader.mempool.throttled(leader.now_ms)) == ["player"]
+    leader.run_until(4000)
+    assert (len(leader.latencies["player"]), leader.rested_ms) == (23, 0)
 
 
 def test_the_rests_end_when_the_light_agent_has_left():
