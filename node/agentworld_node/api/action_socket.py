@@ -2,7 +2,8 @@
 
 This module reads and writes the messages, and ``ActionStream`` submits them. A socket stops reading while its client
 does not read, while it has too many unanswered actions, and while the gateway's queue or the memory budget is short of
-room. The kernel then slows the client down. Sockets that have more to read take turns.
+room. It also rests after many refusals (``refusal_pacing``). The kernel then slows the client down. Sockets that have
+more to read take turns.
 
 No socket has a timer. One task of the server checks the deadlines of all sockets every second.
 
@@ -170,6 +171,7 @@ class ActionSocket(asyncio.Protocol):
         self._is_closing = self._is_unreadable = self._has_answered = False
         # Once this is set, it also refuses the actions that are still in the gateway's queue.
         self._final_error: AgentWorldError | None = None
+        self._delayed_close: tuple[int, str] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -233,7 +235,7 @@ class ActionSocket(asyncio.Protocol):
         except FrameError as error:
             self._is_unreadable = True
             self._reader.clear()
-            self._close(error.code, str(error))
+            self._reject(error.code, str(error))
         except Exception:  # it would otherwise end the turns of the other sockets
             log.exception("failed to serve a WebSocket")
             self.fail()
@@ -247,6 +249,11 @@ class ActionSocket(asyncio.Protocol):
                 self.abort()
             return
         self._stream.expire(now)
+        if 0 < self._stream.rest_until <= now:
+            self._stream.rest_until = 0.0
+            self.schedule()
+            if self._delayed_close is not None:
+                self._close(*self._delayed_close)
         if now - self._active_at >= IDLE_SECONDS:
             self._close(WSCloseCode.GOING_AWAY, f"the socket was idle for {IDLE_SECONDS:g} s; open a new one")
 
@@ -305,7 +312,7 @@ class ActionSocket(asyncio.Protocol):
             self._sockets.wait_for_room(self)
             return False
         for _ in range(FRAMES_PER_TURN):
-            if self._stream.unanswered_bytes and not self._may_hold_more():
+            if self._stream.rest_until or (self._stream.unanswered_bytes and not self._may_hold_more()):
                 return False
             frame = self._reader.next_frame()
             if frame is None:
@@ -329,7 +336,7 @@ class ActionSocket(asyncio.Protocol):
             try:
                 action = decode(ActionEnvelope, payload, limit=MAX_MESSAGE_BYTES)
             except AgentWorldError as error:
-                self._close(WSCloseCode.INVALID_TEXT, f"a message is not one CBOR action: {error}")
+                self._reject(WSCloseCode.INVALID_TEXT, f"a message is not one CBOR action: {error}")
             else:
                 self._stream.add(action, len(payload))
         elif opcode == CLOSE:
@@ -341,6 +348,13 @@ class ActionSocket(asyncio.Protocol):
             self._extra_frames += 1
             if opcode == PING:
                 self._transport.write(build_frame(PONG, payload))
+
+    def _reject(self, code: int, reason: str) -> None:
+        """Close the socket because of invalid data. Do it late for a client that keeps reconnecting to send more."""
+        if seconds := self._sockets.submitter.limits.refusals.charge_socket(self._connection.share):
+            self._stream.rest_until, self._delayed_close = time.monotonic() + seconds, (code, reason)
+        else:
+            self._close(code, reason)
 
     def _close(self, code: int, reason: str) -> None:
         """Send a close frame. The client will send its unanswered actions again."""

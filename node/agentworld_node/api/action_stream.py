@@ -66,7 +66,7 @@ class _Entry:
         self.message_bytes = message_bytes
         self.size = SUBMITTED_ACTION_BYTES + BODY_COPIES * message_bytes
         self.answer_at = 0.0
-        """The monotonic time before which the action gets no result, because it has borrowed a credit."""
+        """The monotonic time before which the action gets no result, because its client is in debt."""
         self.deadline = 0.0
 
 
@@ -106,6 +106,8 @@ class ActionStream:
 
     def __init__(self, submitter: Submitter, connection: Connection, *, owner: Owner, wait_seconds: int):
         self.unanswered_bytes = 0
+        self.rest_until = 0.0
+        """The monotonic time until which the socket must not read because of many refusals, or 0."""
         self.refused = RefusedActions(partial(_is_obsolete, submitter.node))
         self._submitter, self._gateway, self._owner = submitter, submitter.node.gateway, owner
         self._connection, self._player = connection, player_of(connection)
@@ -326,6 +328,16 @@ class ActionStream:
             return
         if self._connection.proven_key is not None:
             self._submitter.proofs.note_result(entry.action, result)
+        if isinstance(result, AgentWorldError):
+            self._pace_refusal(entry)
+        self._answer(entry, result)
+
+    def _pace_refusal(self, entry: _Entry) -> None:
+        if seconds := self._submitter.limits.refusals.charge_message(self._connection.share, entry.message_bytes):
+            self.rest_until = time.monotonic() + seconds
+            entry.answer_at = max(entry.answer_at, self.rest_until)
+
+    def _answer(self, entry: _Entry, result: SubmitResult) -> None:
         if entry.answer_at and (delay := entry.answer_at - time.monotonic()) > 0:
             self._delayed[entry] = result, asyncio.get_running_loop().call_later(delay, self._end_delay, entry)
         else:
@@ -335,7 +347,7 @@ class ActionStream:
     def _end_delay(self, entry: _Entry) -> None:
         result, _ = self._delayed.pop(entry)
         entry.answer_at = 0.0
-        self._finish(entry, result)
+        self._answer(entry, result)
 
 
 def _is_obsolete(node: Node, refusal: Refusal) -> bool:

@@ -145,7 +145,15 @@ def build_app(node: Node) -> web.Application:
         ),
     )
     limits, query_check = ApiLimits(), build_query_check(query_parameters)
-    middlewares = [bounded_memory, errors_as_json, host_check, guard.check, limits.count_agent_requests, query_check]
+    middlewares = [
+        bounded_memory,
+        limits.refusals.delay_refusals,
+        errors_as_json,
+        host_check,
+        guard.check,
+        limits.count_agent_requests,
+        query_check,
+    ]
     app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
     app[NODE] = node
     app[REPORTER] = StatusReporter(node)

@@ -45,6 +45,7 @@ from agentworld_node.api.limits import MAX_BODY_BYTES, MAX_WAIT_SECONDS
 from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.rate_limits import Admission, ClientRateLimiter
 from agentworld_node.api.receipts import result_document
+from agentworld_node.api.refusal_pacing import RefusedBatch
 from agentworld_node.api.requests import JSON, attribute_to_body, check_media_type, parse_json_body, query_integer
 from agentworld_node.api.screening import Screening
 from agentworld_node.gateway.client_admission import Accepted, SubmitResult
@@ -197,7 +198,9 @@ def _describe_results(
     results: Sequence[SubmitResult], *, is_list: bool, is_player: bool, has_waited: bool
 ) -> web.Response:
     if is_list:
-        return _json_response({"results": [describe_result(item, is_player=is_player) for item in results]})
+        fields = {"results": [describe_result(item, is_player=is_player) for item in results]}
+        is_refused = all(isinstance(item, AgentWorldError) for item in results)
+        return _json_response(fields, kind=RefusedBatch if is_refused else web.Response)
     result = results[0]
     if isinstance(result, AgentWorldError):
         return requests.error_response(result)
@@ -210,9 +213,11 @@ def _describe_results(
     return _json_response(describe_result(result, is_player=is_player), status=http_status)
 
 
-def _json_response(fields: dict[str, Any], *, status: int = 200) -> web.Response:
+def _json_response(
+    fields: dict[str, Any], *, status: int = 200, kind: type[web.Response] = web.Response
+) -> web.Response:
     """Return the same response as ``web.json_response``, with less work."""
-    return web.Response(body=json.dumps(fields).encode(), status=status, headers=_JSON_HEADERS)
+    return kind(body=json.dumps(fields).encode(), status=status, headers=_JSON_HEADERS)
 
 
 async def _receive_actions(

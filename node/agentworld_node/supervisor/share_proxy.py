@@ -117,7 +117,8 @@ class ShareProxy:
             skip_auto_headers=_FORWARDED_HEADERS,
             read_bufsize=READ_BUFFER_BYTES,
         )
-        app = web.Application(middlewares=[bounded_memory, errors_as_json], client_max_size=MAX_BODY_BYTES)
+        middlewares = [bounded_memory, self._limits.refusals.delay_refusals, errors_as_json]
+        app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
         app.router.add_route("*", "/{path:.*}", self._handle)
         app.on_response_prepare.append(readers.track)
         app.cleanup_ctx.append(while_serving(readers.watch))
