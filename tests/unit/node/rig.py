@@ -20,6 +20,7 @@ from agentworld_node.gateway import client_admission, gateway, gossip_admission,
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.keyring import KeyDir, NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.ledger.precompiler import Precompiler
 from agentworld_node.membership.service import MembershipRole
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Peer
@@ -68,7 +69,7 @@ class Rig:
             revocations=self.ledger.revocations,
             directory_at=self.ledger.directory_at,
         )
-        self.waiting_directory = WaitingDirectory(self.ledger, self.keyring)
+        self.waiting_directory = WaitingDirectory(self.ledger, self.keyring, precompiler=Precompiler(self.ledger))
         self.verifier = ActionVerifier(chain.genesis.world_id, workers=1)
         self.validator = IdleValidator()
         self.priority = ExecutionPriority()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,14 +14,17 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import Busy, Unsupported
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.apply import split_artifact
+from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_core.world.modules.state_records import read_manifest
+from agentworld_core.world.state import read_rules
+from agentworld_node.ledger import precompiler as precompiling
 from agentworld_node.ledger.precompiler import Precompiler
 from agentworld_node.util.lazy_sandbox import LazySandbox
 from agentworld_sandbox.engine import Engine
 from tests.unit.core.ledger.module_chain import CODE, a_sandbox
 from tests.unit.core.world.modules.governed import manifest
-from tests.unit.node.material import WORLD, registrations, signer
-from tests.unit.node.running import MemoryWorld
+from tests.unit.node.material import PARAMETERS, WORLD, Material, next_epoch, registrations, signer
+from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
 WAT = '(module (memory (export "memory") 1) (func (export "alloc") (param i32) (result i32) (i32.const 0)))'
@@ -41,6 +45,46 @@ async def test_a_gateway_compiles_published_code_and_survives_invalid_code(alone
     sandbox = alone.nodes["g0"].node.ledger.chain.sandbox
     await eventually(lambda: sandbox.loaded == {content_id(CODE)})
     assert alone.nodes["v0"].node.ledger.chain.sandbox.loaded == set()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_an_upgrade_waits_for_the_compilation_while_actions_are_committed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    loads, may_finish = [], threading.Event()
+
+    def load_slowly(*_arguments: object, instrumented: bool) -> None:
+        loads.append(instrumented)
+        assert may_finish.wait(60)
+        if fails:
+            raise SandboxFault("out of memory")
+
+    monkeypatch.setattr(precompiling, "load_module", load_slowly)
+    parameters = dataclasses.replace(PARAMETERS, leaseless=True, rules=5)
+    material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=parameters)
+    async with memory_world(material, start=False) as world:
+        governor = await start_with_governor(world)
+        node = world.nodes["v0"].node
+        changes = {
+            "register": [manifest("counter", content_id(CODE))],
+            "activate": [{"module_id": "counter", "version": "1.0.0"}],
+        }
+        steps = [("artifact.put", piece) for piece in split_artifact(CODE)]
+        steps.append(("proposal.create", {"base": read_manifest(node.ledger.chain.tree).hash, "changes": changes}))
+        steps += [(f"proposal.{step}", {"proposal": 1}) for step in ("shadow", "approve", "apply")]
+        approver = Agent(signer("gov"), world_id=WORLD, actor_id="approver")
+        await world.commit("v0", [approver.act("agent.register", {"position": [0, 0]})])
+        for kind, payload in steps:
+            sender = approver if kind == "proposal.approve" else governor
+            (receipt,) = await world.commit("v0", [sender.act(kind, payload)])
+            assert receipt["ok"], receipt
+
+        await node.membership.submit_directory(next_epoch(node.ledger.next_directory(), rules=6))
+        await eventually(lambda: loads == [True, True])  # on the validator and on the gateway
+        await world.commit("v0", registrations(1)[1])
+        assert len(node.ledger.chain.directories) == 1
+        may_finish.set()
+        await eventually(lambda: read_rules(node.ledger.chain.tree) == 6)
 
 
 async def test_a_refused_upload_is_not_compiled(alone: MemoryWorld) -> None:
