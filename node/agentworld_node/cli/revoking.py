@@ -17,7 +17,7 @@ from agentworld_control.agent_keys.ledger import read_agent
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import ID_GRAMMAR, id_like, is_id
 from agentworld_node.cli.app import Answer
-from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.formats import Output, print_json, print_line
 from agentworld_node.cli.output import errors
 from agentworld_node.cli.tickets import split_agent_ids
 
@@ -59,13 +59,18 @@ def describe_delay(serial: int, access: Mapping[str, Any], conditions: Iterable[
 
 async def wait_until_enforced(find_delay: Callable[[], Awaitable[str]]) -> None:
     """Wait until ``find_delay`` returns no cause, and the nodes have closed the connections. Raise TimedOut."""
+    await wait_for_revocation(find_delay, advice="so you need not repeat it")
+    await asyncio.sleep(DISCONNECT_SECONDS)
+
+
+async def wait_for_revocation(find_delay: Callable[[], Awaitable[str]], *, advice: str) -> None:
+    """Wait until ``find_delay`` returns no cause. Raise TimedOut, with a remedy that ends in ``advice``."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while cause := await find_delay():
         if time.monotonic() >= deadline:
-            remedy = "remove that cause. The request is stored, so you need not repeat it"
+            remedy = f"remove that cause. The request is stored, {advice}"
             raise TimedOut(f"the revocation is not in effect everywhere: {cause}", remedy=remedy)
         await asyncio.sleep(POLL_SECONDS)
-    await asyncio.sleep(DISCONNECT_SECONDS)
 
 
 async def describe_revoked(agent_ids: Sequence[str], node: AbstractContextManager[Endpoint]) -> list[dict[str, Any]]:
@@ -86,12 +91,21 @@ async def describe_revoked(agent_ids: Sequence[str], node: AbstractContextManage
     return [{"agent": agent_id, "registered": registered.get(agent_id)} for agent_id in agent_ids]
 
 
-def revocation_answer(revoked: Sequence[dict[str, Any]], shared: Answer | None) -> Answer:
-    """Return the result of a revocation, followed by the links that the same command has created."""
+async def finish_revocation(
+    confirm: Callable[[], Awaitable[list[dict[str, Any]]]], shared: Answer | None, *, output: Output
+) -> Answer:
+    """Print the new links, and then wait until ``confirm`` returns the rows of the revoked agents.
 
-    def show() -> None:
-        print_line(f"Revoked the earlier tokens of {', '.join(row['agent'] for row in revoked)}.")
-        if shared is not None:
-            shared.show()
-
-    return Answer({"revoked": revoked, **(shared.document if shared else {})}, show)
+    The old tickets may be refused already, so the players need their links even if one node never confirms. JSON output
+    is a single document, so it follows the wait, whether or not that succeeds.
+    """
+    if shared is not None and output is not Output.json:
+        shared.show()
+    try:
+        revoked = await confirm()
+    except (AgentWorldError, asyncio.CancelledError):
+        if shared is not None and output is Output.json:
+            print_json(shared.document)
+        raise
+    summary = f"Revoked the earlier tokens of {', '.join(row['agent'] for row in revoked)}."
+    return Answer({"revoked": revoked, **(shared.document if shared else {})}, lambda: print_line(summary))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -11,10 +12,17 @@ import typer
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.local.sharing import AT_VARIABLE, revoke_tokens, share_with_players, share_world
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.local.sharing import (
+    AT_VARIABLE,
+    confirm_revocation,
+    revoke_tokens,
+    share_with_players,
+    share_world,
+)
 from agentworld_node.cli.local_worlds import only_running_world_dir, world_dir_by_name
-from agentworld_node.cli.options import Data
-from agentworld_node.cli.revoking import Revoke, parse_revoked, revocation_answer
+from agentworld_node.cli.options import Data, OutputOption
+from agentworld_node.cli.revoking import Revoke, finish_revocation, parse_revoked
 from agentworld_node.cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
@@ -45,6 +53,7 @@ async def share(
     ] = False,
     off: Annotated[bool, typer.Option("--off", help="Stop sharing. The world keeps running.")] = False,
     certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE_HELP)] = False,
+    output: OutputOption = Output.table,
 ) -> Answer:
     """Share a world that runs on this machine: print links for viewing and for playing, and a QR code.
 
@@ -79,14 +88,16 @@ async def share(
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
         return await _certificate_answer(world_dir)
     request = ShareRequest(at=at, public=public, renew=renew, off=off)
-    revoked = await revoke_tokens(world_dir, revoked_ids) if revoked_ids else []
+    serial = await revoke_tokens(world_dir, revoked_ids) if revoked_ids else 0
+    confirm = partial(confirm_revocation, world_dir, revoked_ids, serial=serial)
     if agent_ids:
         shared = await share_with_players(world_dir, request, agent_ids, lifetime_ms=lifetime_ms)
-    elif revoked and not (renew or public):
-        return revocation_answer(revoked, None)  # a revocation alone must not open the world to guests
+    elif revoked_ids and not (renew or public):
+        # A revocation alone must not open the world to guests.
+        return await finish_revocation(confirm, None, output=output)
     else:
         shared = await share_world(world_dir, request)
-    return revocation_answer(revoked, shared) if revoked else shared
+    return await finish_revocation(confirm, shared, output=output) if revoked_ids else shared
 
 
 async def _certificate_answer(world_dir: Path) -> Answer:

@@ -225,6 +225,7 @@ def share(
     ] = "",
     namespace: Namespace = "",
     context: Context = "",
+    output: OutputOption = Output.table,
 ) -> Answer:
     """Print a link and a QR code for each player of a World.
 
@@ -242,7 +243,14 @@ def share(
     resource = kubectl.world(world)
     node = _reach_node(kubectl, resource)
     return share_world(
-        kubectl, resource, agent_ids, public=public, lifetime_ms=lifetime_ms, revoke=revoked_ids, node=node
+        kubectl,
+        resource,
+        agent_ids,
+        public=public,
+        lifetime_ms=lifetime_ms,
+        revoke=revoked_ids,
+        node=node,
+        output=output,
     )
 
 

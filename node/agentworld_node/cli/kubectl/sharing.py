@@ -18,11 +18,18 @@ from agentworld_control.token_revocations import RECORD_ENTRY, REQUEST_ENTRY, re
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound, Unauthorized
 from agentworld_core.token_revocations import TokenRevocations
 from agentworld_node.cli.app import Answer
+from agentworld_node.cli.formats import Output
 from agentworld_node.cli.kubectl.access import SecretReader
 from agentworld_node.cli.kubectl.runner import Kubectl
 from agentworld_node.cli.kubectl.status import conditions_of
 from agentworld_node.cli.output import errors
-from agentworld_node.cli.revoking import describe_delay, describe_revoked, revocation_answer, wait_until_enforced
+from agentworld_node.cli.revoking import (
+    describe_delay,
+    describe_revoked,
+    finish_revocation,
+    wait_for_revocation,
+    wait_until_enforced,
+)
 from agentworld_node.cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
 
 
@@ -35,6 +42,7 @@ def share_world(
     lifetime_ms: int,
     revoke: Sequence[str],
     node: AbstractContextManager[Endpoint],
+    output: Output,
 ) -> Answer:
     """Revoke the tokens of the agents in ``revoke``, and then return a link with a ticket for each of ``agent_ids``.
 
@@ -43,16 +51,23 @@ def share_world(
     name, gateway = world["metadata"]["name"], world["spec"].get("gateway") or {}
     if (gateway.get("access") or {}).get("players") is None:
         raise tickets_disabled_error(name, "kubectl apply -f FILE", field="--player" if agent_ids else "--revoke")
-    url, revoked = "", []
+    url = ""
     if agent_ids:
         url = _check_public_url(public) if public else _find_public_url(gateway)
-    if revoke:
-        asyncio.run(_revoke_tokens(kubectl, world, revoke))
-        revoked = asyncio.run(describe_revoked(revoke, node))
-    if not agent_ids:
-        return revocation_answer(revoked, None)
-    shared = _issue_links(kubectl, world, agent_ids, url=url, lifetime_ms=lifetime_ms)
-    return revocation_answer(revoked, shared) if revoked else shared
+    if not revoke:
+        return _issue_links(kubectl, world, agent_ids, url=url, lifetime_ms=lifetime_ms)
+    serial = asyncio.run(_revoke_tokens(kubectl, world, revoke))
+    shared = _issue_links(kubectl, world, agent_ids, url=url, lifetime_ms=lifetime_ms) if agent_ids else None
+
+    async def find_delay() -> str:
+        current = kubectl.world(name)
+        return describe_delay(serial, (current.get("status") or {}).get("access") or {}, conditions_of(current))
+
+    async def confirm() -> list[dict[str, Any]]:
+        await wait_until_enforced(find_delay)
+        return await describe_revoked(revoke, node)
+
+    return asyncio.run(finish_revocation(confirm, shared, output=output))
 
 
 def _issue_links(
@@ -99,8 +114,8 @@ def _find_public_url(gateway: Mapping[str, Any]) -> str:
     )
 
 
-async def _revoke_tokens(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: Sequence[str]) -> None:
-    """Ask the operator to revoke the earlier tokens of these agents, and wait until all nodes enforce that."""
+async def _revoke_tokens(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: Sequence[str]) -> int:
+    """Ask the operator to revoke the earlier tokens of these agents, and return the serial that it has recorded."""
     name = world["metadata"]["name"]
     if world["spec"].get("paused"):
         raise NotAvailable(f"{name} is paused, so the operator revokes nothing", remedy="set spec.paused to false")
@@ -112,19 +127,21 @@ async def _revoke_tokens(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: 
         kubectl.run("patch", "secret", secret_name, "--type=merge", "--patch-file=/dev/stdin", input_text=patch)
     except Unauthorized as error:
         raise Unauthorized(error.message, remedy=_ask_for_role(secret_name, "get, patch")) from None
+    serial = 0
 
     async def find_delay() -> str:
+        nonlocal serial
         current_key, entries = _read_ticket_secret(kubectl, name)
         if current_key != key:
             raise NotAvailable(f"Secret {secret_name} was replaced during the revocation", remedy="repeat the command")
         record = TokenRevocations.parse(entries.get(RECORD_ENTRY, b""))
         if entry in entries or record is None:
             return "the operator has not processed it. It must be running, and of release 0.4.0 or later"
-        current = kubectl.world(name)
-        access = (current.get("status") or {}).get("access") or {}
-        return describe_delay(record.serial, access, conditions_of(current))
+        serial = record.serial
+        return ""
 
-    await wait_until_enforced(find_delay)
+    await wait_for_revocation(find_delay, advice="so only create any new links afterward, with --player")
+    return serial
 
 
 def _read_ticket_secret(kubectl: Kubectl, world_name: str) -> tuple[TicketKey, dict[str, bytes]]:

@@ -76,18 +76,23 @@ async def share_with_players(
     return Answer({"shared": links, "tickets": tickets}, show)
 
 
-async def revoke_tokens(world_dir: Path, agent_ids: Sequence[str]) -> list[dict[str, Any]]:
-    """Revoke the earlier tokens of these agents in a running world, and return their rows once that is in effect."""
+async def revoke_tokens(world_dir: Path, agent_ids: Sequence[str]) -> int:
+    """Revoke the earlier tokens of these agents in a running world, and return the serial of the revocation."""
     supervisor = ControlClient(running_supervisor(world_dir))
     state = await supervisor.world()
     _require_tickets(state, world_dir, field="--revoke")
     try:
-        serial = await supervisor.revoke_tokens(agent_ids)
+        return await supervisor.revoke_tokens(agent_ids)
     except InvalidField as error:
         if error.value == "/v1/revoke":
             remedy = "restart it with `agentworld down` and `agentworld up`, and repeat the command"
             raise NotAvailable("an earlier release runs this world", field="--revoke", remedy=remedy) from error
         raise
+
+
+async def confirm_revocation(world_dir: Path, agent_ids: Sequence[str], *, serial: int) -> list[dict[str, Any]]:
+    """Wait until all nodes enforce a revocation, and return the rows of its agents."""
+    supervisor = ControlClient(running_supervisor(world_dir))
 
     async def find_delay() -> str:
         current = await supervisor.world()

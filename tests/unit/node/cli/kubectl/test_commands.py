@@ -498,7 +498,7 @@ def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> 
     assert result.stderr == ""
 
 
-def test_share_revokes_and_prints_a_ticket_only_after_the_nodes_confirm(
+def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(revoking, "TIMEOUT_SECONDS", 0)
@@ -519,6 +519,10 @@ def test_share_revokes_and_prints_a_ticket_only_after_the_nodes_confirm(
     secret["revocations"] = base64.b64encode(NO_REVOCATIONS.revoke(["ada"], now_ms=77).encode()).decode()
     resource["status"]["access"] = {"players": {"revocationSerial": 76}}
     assert "aurora-0 is behind" in cluster.invoke("share", "--revoke=ada").stderr
+    result = cluster.invoke("share", "--revoke=ada", "--player=ada")
+    assert (result.exit_code, "#token=" in result.stdout, "Revoked" in result.stdout) == (3, True, False)
+    result = cluster.invoke("share", "--revoke=ada", "--player=ada", "-ojson")
+    assert (result.exit_code, set(json.loads(result.stdout))) == (3, {"world", "tickets"})
 
     resource["status"]["access"]["players"]["revocationSerial"] = 77
     start = unix_ms() // 1000
