@@ -41,7 +41,7 @@ from agentworld_client.errors import (
     without_credentials,
 )
 from agentworld_client.transfer import Transfer
-from agentworld_client.util.connector import AbortingConnector
+from agentworld_client.util.connector import AbortingConnector, choose_tls_context
 from agentworld_core.access import INVALID_TOKEN
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError, Paused, TlsRequired, Unauthenticated
@@ -241,7 +241,7 @@ class HttpTransport:
         return await self._require_session().ws_connect(
             address + path,
             headers=_with_token({}, credentials),
-            ssl=_ssl_option(address, credentials.tls),
+            ssl=_ssl_option(address, credentials.tls or choose_tls_context(self._require_session(), address)),
             max_msg_size=self.max_answer_bytes,
             autoclose=False,
             autoping=False,
@@ -270,7 +270,7 @@ class HttpTransport:
                 data=data,
                 headers=_with_token(headers, credentials),
                 timeout=timeout,
-                ssl=_ssl_option(url, credentials.tls),
+                ssl=_ssl_option(url, credentials.tls or choose_tls_context(session, url)),
                 allow_redirects=self._follow_redirects,
             )
             if response.status != Unauthenticated.http_status or (other := next(candidates, None)) is None:
@@ -412,7 +412,7 @@ def _ssl_option(
     """Return the ``ssl`` argument of aiohttp for a URL.
 
     An invitation link pins a certificate by its fingerprint. For any other URL the result is ``tls``, or else True,
-    which selects the system's trust store.
+    which selects the settings of the session.
     """
     match = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
     return PinnedCertificate(base64.urlsafe_b64decode(f"{match[1]}=")) if match else tls or True

@@ -1,4 +1,4 @@
-"""Validate and load CA bundles, which hold certificates that are trusted in addition to the system's."""
+"""Decide which certificates a TLS client trusts, and load CA bundles, which add to the system's CAs."""
 
 from __future__ import annotations
 
@@ -56,9 +56,19 @@ def read_ca_bundle(secrets_dir: Path) -> str:
 @functools.lru_cache(maxsize=4)
 def create_tls_context(ca_bundle: str) -> ssl.SSLContext:
     """Create a client context that trusts the system's CAs and the ones in ``ca_bundle``, which may be empty."""
-    context = ssl.create_default_context()
+    context = apply_trust_policy(ssl.create_default_context())
+    context.set_alpn_protocols(["http/1.1"])
     if ca_bundle:
         context.load_verify_locations(cadata=ca_bundle)
-        # Accept an intermediate CA without its root, as the bucket's TLS library does.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def apply_trust_policy(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make a client context accept the same certificates on every version of Python, and return it.
+
+    Python 3.13 changed the default flags, and the HTTP libraries follow it. We verify as kubectl does: a trusted CA may
+    be an intermediate one, and may lack key identifiers or a key usage, as on older EKS and MicroK8s clusters. The
+    checks of signatures, dates and host names are not affected.
+    """
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.utils import CryptographyDeprecationWarning
 
 from agentworld_client.util.clock import timestamp
+from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_core.access import MAX_PEM_CHARACTERS, ServerCertificate
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -161,9 +162,9 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
 
 def _try_handshake(server_context: ssl.SSLContext, *, anchor: x509.Certificate) -> None:
     """Connect in memory with a client that trusts ``anchor`` and ignores dates. Raises InvalidField if that fails."""
-    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client_context = apply_trust_policy(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     client_context.check_hostname = False
-    client_context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _VERIFY_NO_CHECK_TIME
+    client_context.verify_flags |= _VERIFY_NO_CHECK_TIME
     client_context.load_verify_locations(cadata=anchor.public_bytes(Encoding.DER))
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = client_context.wrap_bio(to_client, to_server)

@@ -8,10 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import ssl
 import weakref
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
+
+from agentworld_client.util.ca_bundle import create_tls_context
+
+
+def choose_tls_context(session: aiohttp.ClientSession, url: str) -> ssl.SSLContext | None:
+    """Return the context that replaces aiohttp's default, which depends on the version of Python.
+
+    Return None if the URL needs none, or if the session's pool has its own TLS settings.
+    """
+    uses_default = url.lower().startswith("https:") and getattr(session.connector, "_ssl", None) is True
+    return create_tls_context("") if uses_default else None
 
 
 class AbortingConnector(aiohttp.TCPConnector):
