@@ -36,6 +36,7 @@ from agentworld_core.consensus.events import (
     RequestSync,
     SetTimer,
     TimerFired,
+    ValidationPostponed,
     VoteDurable,
     VoteReceived,
     VoteRecord,
@@ -100,6 +101,9 @@ class ConsensusEngine:
         self._backoff = TimeoutBackoff(Round(0, 0))
         self._work_pending = False
         self._links = LinksObserved()
+        # The members that have missed a turn to propose, and have signed nothing since. A member that has lost its key
+        # looks healthy on its links.
+        self._silent_ids: set[str] = set()
         # The earliest time to propose at this height, which enforces the block interval.
         self._opens_at_ms = 0
         # A round, and the number of rebroadcasts in it.
@@ -250,6 +254,7 @@ class ConsensusEngine:
             if self._voting is not None:
                 self._voting.on_work(event.pending)
         elif self._voting is not None:
+            self._note_signer(event)
             effects.extend(self._dispatch(self._voting, event))
             effects.extend(self._find_equivocation(event))
         if self._voting is not None:
@@ -340,6 +345,8 @@ class ConsensusEngine:
                 voting.on_built(event)
             case ProposalValidated(height=height) if height == voting.height:
                 voting.on_validated(event.block_hash, event.valid, is_vetoed=event.is_vetoed)
+            case ValidationPostponed(height=height) if height == voting.height:
+                voting.on_postponed(event)
             case VoteDurable(vote) if vote.height == voting.height:
                 voting.on_vote_durable(vote)
             case ProposalDurable(body) if body.proposal.height == voting.height:
@@ -349,6 +356,11 @@ class ConsensusEngine:
             case _:
                 pass  # a result for an already decided height, or a canceled timer
         return []
+
+    def _note_signer(self, event: Event) -> None:
+        """Give a silent member its turns back once it votes. A proposer votes too."""
+        if isinstance(event, VoteReceived) and not event.revoked:
+            self._silent_ids.discard(event.vote.validator_id)
 
     def _find_equivocation(self, event: Event) -> list[Effect]:
         if not isinstance(event, ProposalReceived | ProposalDurable):
@@ -364,6 +376,9 @@ class ConsensusEngine:
             self._rebroadcasts = (voting.round, count + 1)
             voting.on_rebroadcast(count)
         else:
+            if kind == "propose" and (proposer_id := self._unheard_proposer(voting)) is not None:
+                self._silent_ids &= {member.member_id for member in voting.directory.members}
+                self._silent_ids.add(proposer_id)
             voting.on_timeout(kind)
 
     def _start_height(self, now_ms: int, started: HeightStarted) -> list[Effect]:
@@ -424,6 +439,8 @@ class ConsensusEngine:
 
     def _current_timer_inputs(self, voting: HeightVoting) -> TimerInputs:
         book, round_ = voting.book, voting.round
+        may_hurry = self._may_hurry(voting)
+        may_skip_proposal = may_hurry and voting.step is VotingStep.PROPOSE
         return TimerInputs(
             height=voting.height,
             round=round_,
@@ -434,22 +451,34 @@ class ConsensusEngine:
             is_standby=self.recovery_state is RecoveryState.STANDBY,
             has_prevotes=book.tally(round_, PREVOTE).weight >= book.quorum,
             has_precommits=book.tally(round_, PRECOMMIT).weight >= book.quorum,
-            is_proposer_absent=voting.step is VotingStep.PROPOSE and self._is_proposer_absent(voting),
-            is_round_skipped=voting.is_round_skipped,
+            is_proposer_absent=may_skip_proposal and self._is_proposer_absent(voting),
+            is_validation_postponed=may_skip_proposal and voting.is_validation_postponed,
+            are_prevotes_lost=may_hurry and voting.is_phase_lost(PREVOTE),
+            are_precommits_lost=may_hurry and voting.is_phase_lost(PRECOMMIT),
         )
 
-    def _is_proposer_absent(self, voting: HeightVoting) -> bool:
-        """Return whether this validator may give up the round without waiting for a proposal.
+    def _may_hurry(self, voting: HeightVoting) -> bool:
+        """Return whether this validator may cut the timeouts of a round that it expects to fail.
 
-        The sequencer is always awaited, because the lease decides when to replace it. So is every proposer after one
-        full rotation. Validators that wrongly took each other for absent would otherwise never finish a round.
+        The sequencer always gets the full timeouts, because the lease decides when to replace it. So does every
+        proposer after one full rotation. Otherwise the rounds would spin while every block is rejected, and validators
+        that wrongly took each other for absent would never finish a round.
         """
-        if not self._links.absent or not voting.may_sign or not self._proposers.rotates(voting.round):
+        if not voting.may_sign or not self._proposers.rotates(voting.round):
             return False
-        is_first_rotation = self._backoff.tries(voting.round) < len(voting.directory.members)
-        proposer_id = self.proposer or ""
-        is_heard = voting.book.has_voted(proposer_id) or voting.proposals.accepted(voting.round) is not None
-        return is_first_rotation and not is_heard and proposer_id in self._links.absent
+        return self._backoff.tries(voting.round) < len(voting.directory.members)
+
+    def _is_proposer_absent(self, voting: HeightVoting) -> bool:
+        proposer_id = self._unheard_proposer(voting)
+        return proposer_id in self._links.absent or proposer_id in self._silent_ids
+
+    def _unheard_proposer(self, voting: HeightVoting) -> str | None:
+        """Return the round's proposer if it is another member, and has neither proposed nor voted at this height."""
+        proposer_id = self.proposer
+        if proposer_id is None or proposer_id == voting.own_id:
+            return None
+        is_heard = voting.book.has_valid_vote(proposer_id) or voting.proposals.accepted(voting.round) is not None
+        return None if is_heard else proposer_id
 
     def _wanted_timers(self, inputs: TimerInputs, now_ms: int, directory: Directory) -> dict[str, int]:
         """Return the timers that should be running, as a map from timer name to delay in milliseconds.
@@ -475,12 +504,12 @@ class ConsensusEngine:
             wanted[f"propose:{round_key}"] = propose_ms
         if inputs.is_proposer_absent and inputs.interval_elapsed:
             wanted[f"absent:{round_key}"] = timeouts.absent_ms
+        if inputs.is_validation_postponed:
+            wanted[f"postponed:{round_key}"] = 0
         if inputs.step is VotingStep.PREVOTE and inputs.has_prevotes:
-            wanted[f"prevote:{round_key}"] = vote_ms
-        if inputs.is_round_skipped:
-            wanted[f"precommit:{round_key}:skipped"] = 0  # no block can get a quorum in this round any more
-        elif inputs.has_precommits:
-            wanted[f"precommit:{round_key}"] = vote_ms
+            wanted |= _vote_timer(f"prevote:{round_key}", vote_ms, is_lost=inputs.are_prevotes_lost)
+        if inputs.has_precommits:
+            wanted |= _vote_timer(f"precommit:{round_key}", vote_ms, is_lost=inputs.are_precommits_lost)
         if inputs.interval_elapsed:
             wanted[f"stall:{round_key}"] = 2 * (propose_ms + vote_ms)
         if inputs.is_standby:
@@ -493,6 +522,11 @@ class ConsensusEngine:
     def _rebroadcast_count(self, voting: HeightVoting) -> int:
         round_, count = self._rebroadcasts
         return count if round_ == voting.round else 0
+
+
+def _vote_timer(name: str, delay_ms: int, *, is_lost: bool) -> dict[str, int]:
+    """Return the timer that ends a phase. A lost phase needs another name, because a running timer is not restarted."""
+    return {f"{name}:lost": 0} if is_lost else {name: delay_ms}
 
 
 class TimerInputs(NamedTuple):
@@ -512,7 +546,9 @@ class TimerInputs(NamedTuple):
     has_prevotes: bool
     has_precommits: bool
     is_proposer_absent: bool
-    is_round_skipped: bool
+    is_validation_postponed: bool
+    are_prevotes_lost: bool
+    are_precommits_lost: bool
 
 
 # Validators do not start a height at the same time, so messages for the next height are buffered within these limits.

@@ -219,6 +219,18 @@ class ProposalValidated:
 
 
 @dataclass(frozen=True)
+class ValidationPostponed:
+    """Event: a ValidateProposal effect has no verdict for now, for example because the block is dated in the future.
+
+    If the effect ``has_ended``, the engine repeats it when a later round needs the block. Otherwise its result follows.
+    """
+
+    height: int
+    block_hash: str
+    has_ended: bool
+
+
+@dataclass(frozen=True)
 class VoteDurable:
     """Event: a PersistVote effect has finished, so the signed vote is on disk and may be broadcast."""
 
@@ -279,6 +291,7 @@ Event = (
     | VoteReceived
     | BlockBuilt
     | ProposalValidated
+    | ValidationPostponed
     | VoteDurable
     | ProposalDurable
     | TimerFired

@@ -37,6 +37,7 @@ from agentworld_core.consensus.events import (
     RecordEvidence,
     RequestSync,
     ValidateProposal,
+    ValidationPostponed,
     VoteReceived,
 )
 from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS, ProposerSchedule, rotation_for_f_plus_1
@@ -92,10 +93,10 @@ class HeightVoting:
         self._built: BlockBuilt | None = None
         # Whether a block is valid, by block hash. Blocks that have not been executed yet have no entry.
         self.verdicts: dict[str, bool] = {}
-        self._validating: dict[str, None] = {}
+        # The requested validations without a verdict, by block hash, each with its latest postponement.
+        self._validating: dict[str, ValidationPostponed | None] = {}
         self._vetoed: list[str] = []
         self._sync_requested = False
-        self._skipped_round: Round | None = None  # the last round that was given up because its proposer was absent
         self._effects: list[Effect] = []
 
     @property
@@ -123,11 +124,14 @@ class HeightVoting:
         return self.own_id is not None and proposer_id == self.own_id
 
     @property
-    def is_round_skipped(self) -> bool:
-        """Whether this validator has given up the round for an absent proposer, and a quorum has precommitted nil."""
-        if self._skipped_round != self.round:
-            return False
-        return self.book.tally(self.round, PRECOMMIT).weight_of(None) >= self.book.quorum
+    def is_validation_postponed(self) -> bool:
+        """Whether the current round has a proposal that this validator cannot judge for now."""
+        body = self.proposals.accepted(self.round)
+        return body is not None and self._validating.get(body.proposal.block_hash) is not None
+
+    def is_phase_lost(self, phase: int) -> bool:
+        """Return whether so many validators have voted nil in a phase of this round that the rest are no quorum."""
+        return self.book.tally(self.round, phase).weight_of(None) >= self.book.blocking_weight
 
     def take_effects(self) -> list[Effect]:
         """Return and clear the effects produced since the last call. The caller must perform them in order."""
@@ -235,6 +239,11 @@ class HeightVoting:
             if is_vetoed:
                 self._vetoed.append(block_hash)
 
+    def on_postponed(self, event: ValidationPostponed) -> None:
+        """Record that a requested validation has no verdict for now."""
+        if event.block_hash in self._validating:
+            self._validating[event.block_hash] = event
+
     def on_vote_durable(self, vote: Vote) -> None:
         """Count and broadcast an own vote that has reached the disk.
 
@@ -253,14 +262,13 @@ class HeightVoting:
             self._effects.append(BroadcastProposal(body))
 
     def on_timeout(self, kind: str) -> None:
-        """Handle a timeout of the current round. ``kind`` is absent, propose, prevote, precommit or stall."""
+        """Handle a timeout of the current round: absent, postponed, propose, prevote, precommit or stall."""
         if kind == "absent" and self.step is VotingStep.PROPOSE:
             # Not in the paper: the proposer is known to be absent, so give up the round in both phases at once. A nil
             # vote is always safe. If the proposer is present after all, the others can still decide its block.
             self._vote(PREVOTE, None)
             self._vote(PRECOMMIT, None)
-            self._skipped_round = self.round
-        elif kind == "propose" and self.step is VotingStep.PROPOSE:
+        elif kind in ("propose", "postponed") and self.step is VotingStep.PROPOSE:
             # Lines 57 to 60: no valid proposal arrived in time, so prevote nil.
             self._vote(PREVOTE, None)
         elif kind == "prevote" and self.step is VotingStep.PREVOTE:
@@ -430,6 +438,12 @@ class HeightVoting:
             if self.proposals.block(block_hash) is not None
         }
         self._vetoed = [block_hash for block_hash in self._vetoed if block_hash in self.verdicts]
+        # Other validators may be locked on a block whose validation has ended without a verdict, so allow another try.
+        self._validating = {
+            block_hash: postponed
+            for block_hash, postponed in self._validating.items()
+            if postponed is None or not postponed.has_ended
+        }
         self.own.prune(round_)
 
     def _vote(self, phase: int, block_hash: str | None) -> None:

@@ -42,6 +42,9 @@ class VoteBook:
         # The rounds in which each validator has voted.
         self._rounds: dict[str, dict[Round, None]] = {}
         # The validators for which evidence of equivocation has already been returned.
+        self.blocking_weight = sum(self._weights.values()) - self.quorum + 1
+        """The smallest weight without which the other members are no quorum."""
+        self._voter_ids: set[str] = set()
         self._reported: set[str] = set()
         # The result of ``latest_honest_round``. It is wrapped in a tuple, because None is a valid result.
         self._honest_round_cache: tuple[Round | None] | None = None
@@ -75,6 +78,8 @@ class VoteBook:
         round_ = round_of(vote)
         if not self._make_room(vote.validator_id, round_, current):
             return None
+        if not revoked:
+            self._voter_ids.add(vote.validator_id)
         tally = self._tallies.setdefault((round_, vote.phase), Tally())
         first = tally.first_of(vote.validator_id)
         is_new = tally.add(vote, self._weights[vote.validator_id], revoked=revoked)
@@ -112,6 +117,10 @@ class VoteBook:
     def has_voted(self, validator_id: str) -> bool:
         """Return whether any vote of the validator has been received at this height."""
         return validator_id in self._rounds
+
+    def has_valid_vote(self, validator_id: str) -> bool:
+        """Return whether the validator has voted at this height with a key that is not revoked."""
+        return validator_id in self._voter_ids
 
     def votes_of(self, validator_id: str) -> list[Vote]:
         """Return the validator's first vote in each round and phase."""

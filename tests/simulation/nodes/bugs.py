@@ -355,7 +355,7 @@ def trust_the_clock_alone(patch: pytest.MonkeyPatch) -> None:
     """Reject a block whose timestamp is ahead of the local clock, even if its parent's was too."""
     patch.setattr(
         Executor,
-        "_is_too_far_ahead",
+        "is_too_far_ahead",
         lambda _self, block: block.timestamp_ms > clock.unix_ms() + executor.MAX_CLOCK_AHEAD_MS,
     )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -47,6 +48,31 @@ async def test_an_absent_validator_costs_no_timeout_and_gets_its_turns_back(tmp_
         set_timeouts(world)
         await world.start("v1")
         await eventually(is_proposed_by_v1, pause=0.1)
+
+
+@pytest.mark.parametrize("fault", ["clock ahead", "missing key"])
+async def test_a_connected_validator_that_gets_no_block_decided_costs_no_timeout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    async with memory_world(Material(tmp_path, parameters=LEASELESS)) as world:
+        faulty = world.nodes["v1"].node
+        plan = faulty.executor.builder.plan
+
+        def plan_ahead(chain: Any, header: Any, *rest: Any) -> Any:
+            return plan(chain, dataclasses.replace(header, timestamp_ms=header.timestamp_ms + HOUR_MS), *rest)
+
+        if fault == "clock ahead":
+            monkeypatch.setattr(faulty.executor.builder, "plan", plan_ahead)
+        else:
+            monkeypatch.setattr(faulty.executor.keyring.folder, "choose", lambda *_: None)
+        first, *later = registrations(6)[1]
+        # Only a missed turn reveals a missing key, so the first turn must time out.
+        set_timeouts(world, propose_ms=200, propose_step_ms=HOUR_MS, absent_ms=HOUR_MS)
+        await world.commit("v0", [first])
+        set_timeouts(world, propose_ms=HOUR_MS, vote_ms=HOUR_MS)
+        for action in later:
+            await world.commit("v0", [action])
+        assert world.nodes["v0"].node.ledger.block(5).proposer_id != "v1"
 
 
 @pytest.mark.parametrize(("silent_ms", "grace_seconds"), [(0, 1.0), (60_000, 3600.0)], ids=["trickles", "silent"])
