@@ -16,9 +16,15 @@ from agentworld_core.access import ServerCertificate
 
 
 class Authority:
-    """A CA with a new key. ``pem`` is its certificate. With a ``parent``, it is an intermediate CA."""
+    """A CA with a new key. ``pem`` is its certificate. With a ``parent``, it is an intermediate CA.
 
-    def __init__(self, parent: Authority | None = None, *, from_day: float = -400, to_day: float = 400) -> None:
+    A plain CA uses no key identifiers and no key usage, which Python refuses by default from 3.13 on.
+    """
+
+    def __init__(
+        self, parent: Authority | None = None, *, from_day: float = -400, to_day: float = 400, is_plain: bool = False
+    ) -> None:
+        self._is_plain = is_plain
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _random_name()
         self.pem = self.certify(parent or self, from_day=from_day, to_day=to_day)
@@ -26,15 +32,19 @@ class Authority:
     def certify(self, parent: Authority, *, from_day: float = -400, to_day: float = 400) -> str:
         """Return a certificate for this CA's name and key that ``parent`` has signed."""
         validity = _in_days(from_day), _in_days(to_day)
-        certificate = (
-            x509.CertificateBuilder(parent._name, self._name, self._key.public_key(), 1, *validity)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(x509.KeyUsage(*[False] * 5, True, *[False] * 3), critical=True)  # only keyCertSign
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(parent._key.public_key()), critical=False)
-            .sign(parent._key, hashes.SHA256())
-        )
-        return certificate.public_bytes(Encoding.PEM).decode()
+        builder = x509.CertificateBuilder(parent._name, self._name, self._key.public_key(), 1, *validity)
+        builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        if not self._is_plain:
+            usage = x509.KeyUsage(*[False] * 5, True, *[False] * 3)  # only keyCertSign
+            identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
+            builder = builder.add_extension(usage, critical=True).add_extension(identifier, critical=False)
+        return parent._sign(builder)
+
+    def _sign(self, builder: x509.CertificateBuilder) -> str:
+        if not self._is_plain:
+            identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+            builder = builder.add_extension(identifier, critical=False)
+        return builder.sign(self._key, hashes.SHA256()).public_bytes(Encoding.PEM).decode()
 
     def issue(
         self,
@@ -48,17 +58,15 @@ class Authority:
         """Issue a certificate for host names and IP addresses. Its validity is given in days from now."""
         key = ec.generate_private_key(curve())
         validity = _in_days(from_day), _in_days(to_day)
-        certificate = (
+        builder = (
             x509.CertificateBuilder(
                 self._name, _random_name(), key.public_key(), x509.random_serial_number(), *validity
             )
             .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
             .add_extension(x509.SubjectAlternativeName(map(_alternative_name, names)), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-            .sign(self._key, hashes.SHA256())
         )
         return ServerCertificate(
-            chain=certificate.public_bytes(Encoding.PEM).decode(),
+            chain=self._sign(builder),
             private_key=key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(),
         )
 

@@ -23,7 +23,7 @@ from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.terminal import visible
 from agentworld_operator.controller import Controller
-from agentworld_operator.errors import UNREACHABLE_REMEDY, KubernetesError
+from agentworld_operator.errors import KubernetesError, choose_remedy
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.kube import OWN_KINDS, connect
 from agentworld_operator.monitoring import build_app
@@ -182,7 +182,7 @@ def _print_line(text: str) -> None:
 def _explain_list_error(error: KubernetesError) -> str:
     """Return the message for a failed list request, with a hint at the Helm value that may be wrong."""
     if error.status == 0:
-        return f"{error.message}; {UNREACHABLE_REMEDY}"
+        return f"{error.message}; {choose_remedy(error, if_rejected='')}"
     if error.status == 404:
         return (
             "the API server does not recognize this kind; install the custom resource definitions (Helm value"

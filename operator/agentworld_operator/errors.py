@@ -44,6 +44,10 @@ class Conflict(KubernetesError):
     code = "conflict"
 
 
+class TlsFailed(KubernetesError):
+    """The API server was reached, but the TLS handshake failed or its certificate was refused."""
+
+
 class ReconcileTimeout(AgentWorldError):
     """A reconcile was cancelled because it did not finish in time."""
 
@@ -70,6 +74,11 @@ def choose_remedy(error: Exception, *, if_rejected: str) -> str:
     """Return the advice for a request that keeps failing. Only a rejection points to a missing CRD or permission."""
     if not isinstance(error, KubernetesError):
         return "check that no proxy answers in place of the API server"
+    if isinstance(error, TlsFailed):
+        return (
+            "check that the API server's certificate lists this address, has not expired, and is signed by the CA in"
+            " the ConfigMap kube-root-ca.crt, or in the kubeconfig if the operator uses one"
+        )
     if error.status == 0:
         return UNREACHABLE_REMEDY
     return if_rejected if error.status in (401, 403, 404) else "check the health and the log of the API server"

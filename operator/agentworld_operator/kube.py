@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
@@ -20,10 +21,11 @@ import aiohttp
 from kubernetes.aio import client, config
 from kubernetes.aio.client.exceptions import ApiException
 
+from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import API_VERSION
 from agentworld_operator.decoding import decode_json
-from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
+from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, TlsFailed
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.resources.objects import MANAGER, Object, name_of
 
@@ -334,6 +336,10 @@ def _translate_errors(method: str, path: str, *, server: str) -> Iterator[None]:
     try:
         yield
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        # With TLS 1.3, the refusal of a client certificate arrives after the handshake, as the cause of another error.
+        if isinstance(error, ssl.SSLError) or isinstance(error.__cause__, ssl.SSLError):
+            message = f"{method} {path}: the TLS connection to the API server at {server} failed"
+            raise TlsFailed(f"{message} ({error.__cause__ or error})", status=0) from error
         message = f"{method} {path}: no response from the API server at {server} ({str(error) or 'timed out'})"
         raise KubernetesError(message, status=0) from error
     except ApiException as error:
@@ -396,7 +402,9 @@ def create_api(settings: client.Configuration) -> ApiClient:
     settings.client_session_kwargs = {"trust_env": False}
     # Each watch keeps a connection. With a limit, the watches would leave none for the renewal of a Lease.
     settings.connection_pool_maxsize = 0
-    return ApiClient(connection=client.ApiClient(settings))
+    connection = client.ApiClient(settings)
+    apply_trust_policy(connection.rest_client.ssl_context)
+    return ApiClient(connection=connection)
 
 
 def in_cluster() -> bool:

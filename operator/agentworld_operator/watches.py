@@ -20,6 +20,7 @@ from typing import Any
 import aiohttp
 import kopf
 
+from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_core.backoff import Backoff
 from agentworld_core.manifests.resources import GROUP
 from agentworld_operator.controller import Controller
@@ -159,7 +160,7 @@ def watch_registry(
             return None
         previous = connection
         session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, ssl=connection.as_ssl_context()),
+            connector=aiohttp.TCPConnector(limit=0, ssl=apply_trust_policy(connection.as_ssl_context())),
             headers=connection.as_http_headers(),
             proxy=connection.proxy_url,
             trust_env=connection.trust_env,

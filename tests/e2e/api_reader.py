@@ -12,6 +12,8 @@ from typing import Any
 import pykube
 import requests
 
+from agentworld_node.lease.kubernetes import create_api_client
+
 REQUEST_TIMEOUT_SECONDS = 60
 _DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 
@@ -42,8 +44,7 @@ class ApiReader:
     """A read-only client that accepts the same names for resources as kubectl. Its methods raise CommandFailed."""
 
     def __init__(self, kubeconfig: str):
-        self._client = pykube.HTTPClient(pykube.KubeConfig.from_file(kubeconfig))
-        self._client.session.trust_env = False  # a proxy or CA bundle of this machine does not apply to the cluster
+        self._client = create_api_client(pykube.KubeConfig.from_file(kubeconfig), REQUEST_TIMEOUT_SECONDS)
 
     def close(self) -> None:
         self._client.session.close()

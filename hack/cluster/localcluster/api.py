@@ -24,6 +24,7 @@ class Api:
 
     def __init__(self, folders: Folders, addresses: Addresses) -> None:
         context = ssl.create_default_context(cafile=str(folders.pki / "ca.crt"))
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on, which refuses our plain CA
         context.load_cert_chain(folders.pki / "admin.crt", folders.pki / "admin.key")
         # The server is on loopback, so an empty ProxyHandler disables any proxy that is set in the environment.
         handlers = (urllib.request.HTTPSHandler(context=context), urllib.request.ProxyHandler({}))

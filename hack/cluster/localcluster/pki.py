@@ -59,8 +59,8 @@ def _create_ca(pki: Path) -> None:
     for name in ("ca", "service-account"):
         run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", pki / f"{name}.key"])
     run(["openssl", "ec", "-in", pki / "service-account.key", "-pubout", "-out", pki / "service-account.pub"])
-    usage = "keyUsage=critical,digitalSignature,keyCertSign,cRLSign"
-    subject: list[str | Path] = ["-subj", "/CN=agent-world-local", "-days", _VALIDITY_DAYS, "-addext", usage]
+    # The CA has no key usage, like that of MicroK8s. Tests then fail if a client is stricter than kubectl.
+    subject: list[str | Path] = ["-subj", "/CN=agent-world-local", "-days", _VALIDITY_DAYS]
     run(["openssl", "req", "-x509", "-new", "-key", pki / "ca.key", *subject, "-out", pki / "ca.crt"])
 
 

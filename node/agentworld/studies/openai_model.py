@@ -19,6 +19,7 @@ from agentworld.studies.api_errors import ApiError, body_of, check_completion, l
 from agentworld.studies.endpoint import Endpoint
 from agentworld.studies.models import MAX_ANSWER_SECONDS
 from agentworld.studies.responses import field_at
+from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_client.util.extras import how_to_install
 from agentworld_core.errors import InvalidField
 
@@ -127,8 +128,7 @@ async def _send(endpoint: Endpoint, body: dict[str, Any], *, seconds: float) -> 
 
     # A prompt can quote an earlier answer that ends with half a character, which UTF-8 cannot encode.
     body = json.loads(json.dumps(body, ensure_ascii=False).encode(errors="replace"))
-    # A redirect would take the prompts, and a key in the URL, to a server that the user has not named.
-    http = openai.DefaultAsyncHttpxClient(follow_redirects=False, verify=_load_tls_context())
+    http = _create_http_client()
     headers = {name: openai.omit if value is None else value for name, value in endpoint.headers.items()}
     try:
         async with openai.AsyncOpenAI(base_url=endpoint.url, api_key="-", http_client=http, max_retries=0) as client:
@@ -155,12 +155,26 @@ async def _send(endpoint: Endpoint, body: dict[str, Any], *, seconds: float) -> 
     return raw.http_response
 
 
+def _create_http_client() -> Any:
+    import openai
+
+    class Client(openai.DefaultAsyncHttpxClient):
+        def _init_proxy_transport(self, proxy: Any, *arguments: Any, **options: Any) -> Any:
+            # ``verify`` does not apply to a proxy, and no option does if the proxy comes from the environment.
+            if proxy.url.scheme == "https":
+                proxy.ssl_context = _load_tls_context()
+            return super()._init_proxy_transport(proxy, *arguments, **options)
+
+    # A redirect would take the prompts, and a key in the URL, to a server that the user has not named.
+    return Client(follow_redirects=False, verify=_load_tls_context())
+
+
 @functools.cache
 def _load_tls_context() -> ssl.SSLContext:
     """Load the trusted certificates once. That takes much more CPU time than a request."""
     import httpx2
 
-    return httpx2.create_ssl_context()
+    return apply_trust_policy(httpx2.create_ssl_context())
 
 
 def _find_unsupported(error: ApiError, body: dict[str, Any]) -> str | None:

@@ -63,6 +63,11 @@ ERROR_PATTERNS = (
         "add its CA to spec.trust.caBundle, or for a command, to the file in AWS_CA_BUNDLE",
     ),
     (
+        r"InvalidMessage\(|AlertReceived\(|PeerIncompatible\(",
+        "failed the TLS handshake",
+        "check that the port in endpoint serves TLS 1.2 or later, and needs no client certificate",
+    ),
+    (
         r"HTTP error",
         _UNREACHABLE,
         "check endpoint and pathStyle, and allow the nodes and the operator to connect to this host",

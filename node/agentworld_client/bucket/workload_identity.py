@@ -87,8 +87,10 @@ class WorkloadIdentity:
                     body += part
                 return response.status, body.decode(errors="replace")
         except aiohttp.ClientConnectorCertificateError:
-            message = "the token service has an untrusted TLS certificate; add its CA to spec.trust.caBundle"
-            raise WorkloadIdentityError(message) from None
+            remedy = "add its CA to spec.trust.caBundle, and check its host name and expiry"
+            raise WorkloadIdentityError(f"the token service has an untrusted TLS certificate; {remedy}") from None
+        except aiohttp.ClientSSLError:
+            raise WorkloadIdentityError(f"the TLS connection to the token service failed; {_ENDPOINT_REMEDY}") from None
         except (aiohttp.ClientError, TimeoutError, ValueError):
             raise WorkloadIdentityError(f"the token service is unreachable; {_ENDPOINT_REMEDY}") from None
 

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.utils import CryptographyDeprecationWarning
 
-from agentworld_client.util.clock import timestamp
 from agentworld_client.util.ca_bundle import apply_trust_policy
+from agentworld_client.util.clock import timestamp
 from agentworld_core.access import MAX_PEM_CHARACTERS, ServerCertificate
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import datetime
 import functools
@@ -195,7 +196,7 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
     target = server if proxy is None else f"{server} via the proxy {host_and_port(proxy)}"
     timeout = aiohttp.ClientTimeout(total=timeout_ms / 1000)
     try:
-        ca_bundle = read_ca_bundle(secrets)
+        tls = await asyncio.to_thread(create_tls_context, read_ca_bundle(secrets))
         async with (
             aiohttp.ClientSession(connector=AbortingConnector(), timeout=timeout) as session,
             session.post(
@@ -204,7 +205,7 @@ async def _post(url: str, body: bytes, headers: Mapping[str, str], timeout_ms: i
                 headers={"Content-Type": "application/json", **headers},
                 allow_redirects=False,
                 proxy=proxy,
-                ssl=create_tls_context(ca_bundle) if ca_bundle else True,
+                ssl=tls,
             ) as response,
         ):
             response_body = await response.content.read(MAX_RESPONSE_BYTES)

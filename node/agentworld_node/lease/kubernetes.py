@@ -17,7 +17,9 @@ from typing import Any
 
 import pykube
 import requests
+from urllib3.util.ssl_ import create_urllib3_context
 
+from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -51,6 +53,19 @@ class _Client:
 
     api: Any
     created_at: float
+
+
+def create_api_client(config: pykube.KubeConfig, timeout: float) -> pykube.HTTPClient:
+    """Create a client for the API server. No request is sent yet."""
+    api = pykube.HTTPClient(config, timeout=timeout)
+    # Ignore proxy settings in the pod's environment. They are meant for alert sinks and buckets outside the cluster.
+    api.session.trust_env = False
+    # urllib3 adds the CA and the client certificate of the configuration to this context.
+    tls = apply_trust_policy(create_urllib3_context())
+    # urllib3 then checks the host name itself. Otherwise insecure-skip-tls-verify would raise ValueError.
+    tls.check_hostname = False
+    api.session.get_adapter("https://").poolmanager.connection_pool_kw["ssl_context"] = tls
+    return api
 
 
 class KubernetesLeases:
@@ -124,11 +139,7 @@ class KubernetesLeases:
                 yield dict(event.object.obj) if event.type in ("ADDED", "MODIFIED") else None
 
     def _connect(self, timeout: float) -> pykube.HTTPClient:
-        api = pykube.HTTPClient(self._configure(), timeout=timeout)
-        # Ignore proxy settings in the pod's environment. They are meant for alert sinks and buckets outside the
-        # cluster.
-        api.session.trust_env = False
-        return api
+        return create_api_client(self._configure(), timeout)
 
     @contextmanager
     def _client(self) -> Iterator[_Client]:
@@ -285,5 +296,8 @@ async def _in_thread(function: Any, *arguments: Any) -> Any:
     """Run a blocking Kubernetes call in a thread, and convert its API errors to NotAvailable."""
     try:
         return await asyncio.to_thread(function, *arguments)
+    except requests.exceptions.SSLError as error:
+        remedy = "check the names and the expiry of its certificate, and the CA in the ConfigMap kube-root-ca.crt"
+        raise NotAvailable(f"the TLS connection to the Kubernetes API failed: {error}", remedy=remedy) from error
     except API_ERRORS as error:
         raise NotAvailable(f"the request to the Kubernetes API failed: {error}") from error

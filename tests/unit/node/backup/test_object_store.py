@@ -194,6 +194,11 @@ async def test_an_untrusted_certificate_is_reported(
     assert says == text_snapshot
 
 
+@pytest.mark.slow
+async def test_a_port_without_tls_is_reported_as_a_tls_error(store: Store, secrets: Path) -> None:
+    assert "failed the TLS handshake" in await problem(spec(store.url.replace("http:", "https:")), secrets)
+
+
 async def test_aws_environment_variables_do_not_override_the_manifest(
     store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch, unused_tcp_port: int
 ) -> None:
