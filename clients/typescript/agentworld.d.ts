@@ -19,6 +19,12 @@ export function get(address: string, options?: AbortSignal | (Credentials & {
     signal?: AbortSignal;
 })): Promise<any>;
 /**
+ * Return whether the gateway that serves the reads has last reported a stall, so that its data may be out of date.
+ * @param {string} gateway
+ * @returns {boolean}
+ */
+export function isStalled(gateway: string): boolean;
+/**
  * Fetch the JSON Schemas of a world's actions: the built-in `actions`, and the `modules` with their own actions.
  * @param {Credentials & { gateway?: string, signal?: AbortSignal }} [where]
  * @returns {Promise<any>}

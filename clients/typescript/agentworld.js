@@ -776,6 +776,7 @@ const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
 const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+const GATEWAY_SEPARATOR = /\s*,\s*(?=https?:\/\/)/i;
 const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
 const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
 const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
@@ -784,6 +785,12 @@ const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
 
 /** Split an address such as URL/#token=TOKEN into the `address` without the token, and the `token` if there is one. */
 function splitTokenLink(address) {
+  if (GATEWAY_SEPARATOR.test(address)) {
+    const links = String(address).split(GATEWAY_SEPARATOR).map(splitTokenLink);
+    const [token, other] = new Set(links.map((link) => link.token).filter(Boolean));
+    if (other) throw invalidSetting("gateway", "has links with different tokens; use the links of one player");
+    return { address: links.map((link) => link.address).join(), token };
+  }
   const { base, token, path = "/" } = String(address).trim().match(TOKEN_LINK)?.groups ?? {};
   return token === undefined ? { address } : { address: base + path, token: unescapeToken(token) };
 }
@@ -1035,6 +1042,84 @@ async function awaitNewToken(token, sentToken, { denial, url, signal }) {
   }
 }
 
+// Choose among several gateways, whose addresses are separated by commas, and remember which ones are stalled.
+//
+// All requests with the same list share the choice. An agent's actions may move at any time, because its outbox repeats
+// the unanswered ones first.
+
+
+const MAX_GATEWAY_LISTS = 256;
+const PROBE_INTERVAL_MS = 2000;
+
+class GatewayList {
+  #stalled = new Set();
+  #search = null;
+  #searchAt = 0;
+
+  constructor(addresses) {
+    this.addresses = addresses;
+    this.current = addresses[0];
+  }
+
+  isStalled(address = this.current) {
+    return this.#stalled.has(address);
+  }
+
+  noteStall(address, isStalled) {
+    if (isStalled) this.#stalled.add(address);
+    else this.#stalled.delete(address);
+  }
+
+  /** Switch to the next address, unless another request has already left this one. */
+  failOver(address) {
+    const { addresses } = this;
+    if (address === this.current) this.current = addresses[(addresses.indexOf(address) + 1) % addresses.length];
+  }
+
+  /**
+   * If the gateway at `address` is stalled, switch to a healthy one. Return whether to repeat the read there.
+   *
+   * `probe` fetches the PlayerWorld at an address. Without a healthy gateway, old data is better than none.
+   */
+  async leaveStalled(address, probe) {
+    if (!this.isStalled(address) || this.addresses.length === 1) return false;
+    if (this.isStalled() && performance.now() >= this.#searchAt) {
+      this.#searchAt = Infinity;
+      this.#search = this.#findHealthy(probe).finally(() => (this.#searchAt = performance.now() + PROBE_INTERVAL_MS));
+    }
+    await this.#search;
+    return this.current !== address && !this.isStalled();
+  }
+
+  async #findHealthy(probe) {
+    // A gateway that fails its probe is no alternative. The reader keeps the answer that it has.
+    const own = await probe(this.current).catch(() => null);
+    for (const address of this.addresses.filter((other) => other !== this.current)) {
+      const world = await probe(address).catch(() => null);
+      if (!world || world.stalled) continue;
+      if (own && (world.key_scope !== own.key_scope || world.height < own.height)) continue;
+      this.noteStall(address, false);
+      this.current = address;
+      return;
+    }
+  }
+}
+
+const gatewayLists = new Map(); // the most recently used one is last
+
+/** Split an address such as "http://a,http://b/v1/status" into its `gateways` and the `path` to append to each. */
+function splitGateways(address) {
+  const [, list, path] = String(address).match(/^(.*?)((?:\/v1\/.*)?)$/s);
+  const parts = list.split(GATEWAY_SEPARATOR);
+  const addresses = parts.length === 1 ? parts : [...new Set(parts.map((part) => part.replace(/\/$/, "")))];
+  const key = addresses.join();
+  const gateways = gatewayLists.get(key) ?? new GatewayList(addresses);
+  gatewayLists.delete(key);
+  gatewayLists.set(key, gateways);
+  if (gatewayLists.size > MAX_GATEWAY_LISTS) gatewayLists.delete(gatewayLists.keys().next().value);
+  return { gateways, path };
+}
+
 // HTTP requests to a gateway, with credentials and retries, and the parser for its event streams.
 
 
@@ -1047,6 +1132,7 @@ const TOKEN_REASONS = [
 ];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 const MIN_BYTES_PER_TIMEOUT = 32 * 1024; // a transfer that is slower than this counts as silent
+const PROBE_TIMEOUT_MS = 5000;
 const STILL_PENDING = "the action is still pending and may be committed later";
 
 /**
@@ -1096,15 +1182,32 @@ function resolveUrl(address) {
   }
 }
 
-/** Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's. */
+/**
+ * Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's.
+ *
+ * The URL is at `gateway`, which is the current one of the link's `gateways`.
+ */
 function resolveTarget(link, token) {
   const { address, token: linkToken } = splitTokenLink(link);
-  const url = resolveUrl(address);
+  const { gateways, path } = splitGateways(address);
+  const url = resolveUrl(gateways.current + path);
   if (!/^https?:/.test(url)) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url) };
+  return { url, token: token ?? linkToken ?? environmentToken(url), gateways, gateway: gateways.current };
+}
+
+/** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
+function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal }) {
+  gateways.noteStall(gateway, isStalled);
+  return gateways.leaveStalled(gateway, (address) =>
+    withDeadline(PROBE_TIMEOUT_MS, signal, async (deadline) => {
+      const { url, token: source } = resolveTarget(`${address}/v1/player/world`, token ?? splitTokenLink(link).token);
+      const options = { trust: resolveTrust(url, ca, deadline), signal: deadline, read: readJson };
+      return (await requestOnce(url, await resolveToken(source), options)).value;
+    }),
+  );
 }
 
 /**
@@ -1113,27 +1216,34 @@ function resolveTarget(link, token) {
  * With `read`, return the result of that function for the response, so that a body that is cut off is requested again.
  * An attempt fails after `timeoutMs` of silence. Outages and temporary refusals are retried as `Retries` decides, and
  * `onRetry` is called with each error and its cause. Any request may be repeated, because an action is executed at most
- * once. A denied request is repeated only with a new token.
+ * once. A denied request is repeated only with a new token. Each retry goes to the link's next gateway, and so does a
+ * read that a stalled gateway has answered, if another is healthy. `onAttempt` is called with each attempt's target.
  */
-async function request(link, accept, { token: tokenOption, ca, patience, onRetry, ...options } = {}) {
-  const { url, token } = resolveTarget(link, tokenOption);
+async function request(link, accept, { token: tokenOption, ca, patience, onRetry, onAttempt, ...options } = {}) {
   const { signal, timeoutMs } = options;
   const headers = { Accept: accept, ...options.headers };
-  const retries = new Retries(url, patience);
-  for (let wasDenied = false; ; ) {
-    let sentToken;
+  for (let wasDenied = false, retries; ; ) {
+    const target = resolveTarget(link, tokenOption);
+    const { url, token, gateways, gateway } = target;
+    retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
+    let sentToken, isStalled;
+    const onResponse = (response) => (isStalled = response.headers.has("Agentworld-Stalled"));
+    onAttempt?.(target);
     const attempt = async (deadline, onBytes) => {
       const trust = resolveTrust(url, ca, deadline);
       sentToken = await resolveToken(token);
-      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes });
+      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes, onResponse });
     };
     const outcome = await (timeoutMs ? withDeadline(timeoutMs, signal, attempt) : attempt(signal)).catch((error) => ({
       error,
       cause: error?.retryable && "unreachable",
     }));
+    const { error, cause } = outcome;
+    const isAnsweredRead = options.read && !options.method && !cause && isStalled !== undefined;
+    if (isAnsweredRead && (await reportStall(target, isStalled, { link, token: tokenOption, ca, signal }))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
-    const { error, cause } = outcome;
+    if (cause) gateways.failOver(gateway);
     if (error instanceof AccessDenied) {
       if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
       wasDenied = true;
@@ -1148,8 +1258,9 @@ async function request(link, accept, { token: tokenOption, ca, patience, onRetry
 }
 
 /** Send one request. Return its `value`, or the failure for `Retries`. Throws if there is no complete response. */
-async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes }) {
+async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes, onResponse }) {
   const response = await send(url, token, trust, { method, headers, body, signal });
+  onResponse?.(response);
   const throwIncomplete = (error) => {
     const isOtherFormat = error instanceof SyntaxError && !response.headers.get("Content-Type")?.includes("/json");
     throw isOtherFormat ? error : new GatewayError("the gateway's response was cut off");
@@ -1168,7 +1279,9 @@ function parseFailure(response, text, url) {
   if (denial) return { error: denial };
   if (gatewayError) {
     const cause = isTemporary(error) && "busy";
-    return { error: new GatewayError(inWords(error), error), cause, retryAfterMs: error.retry_after_ms };
+    const refusal = new GatewayError(inWords(error), error);
+    if (error.waiting) refusal.cause = error; // it names the pending action that has the same nonce
+    return { error: refusal, cause, retryAfterMs: error.retry_after_ms };
   }
   if (status === "pooled") return { error: new GatewayError(STILL_PENDING), cause: "busy" };
   return parseForeignFailure(response, text, url);
@@ -1261,7 +1374,7 @@ async function* readServerSentEvents(body, onChunk) {
     buffered = messages.pop();
     for (const message of messages) {
       const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
-      if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
+      yield { ...fields, comment: fields[""], data: fields.data && fromJson(fields.data) };
     }
   }
 }
@@ -1752,6 +1865,86 @@ class SocketConnector {
   }
 }
 
+// Allocate an agent's nonces, and sign an action again if another program has used its nonce.
+//
+// The conditions are those of the Python client. A gateway must have refused the nonce, and the state must confirm that
+// it is spent, so that the original can never be executed. No later action of this agent may have been executed,
+// because the two would then run in reverse order. The new action replaces the original, even if the caller submits the
+// original again.
+
+
+// New nonces start far beyond the other program's, or the two would take single nonces out of each other's runs.
+const [NONCE_SKIP, NONCE_SPREAD] = [8192, 2 ** 24];
+const UNDECIDED_DELAY_MS = 100;
+
+/**
+ * Allocate the agent's next nonce, and return the arguments for `signAction`.
+ *
+ * A nonce from the clock lets several programs take turns as one agent. An action that `followsPending` one gets the
+ * next number instead, so that the leader notices if the earlier action is delayed between the nodes, and waits for it.
+ */
+function prepareAction(agent, kind, payload, { followsPending = false } = {}) {
+  const { world, id, key, publicKey } = agent;
+  const time = Date.now();
+  agent.nonce++; // this may be a BigInt
+  if (!followsPending && agent.nonce < time * 1000) agent.nonce = time * 1000;
+  return { world, actor: id, kind, payload, nonce: agent.nonce, time, key, publicKey };
+}
+
+/**
+ * The actions that one agent has signed.
+ *
+ * All versions of an action share a draft. It has the latest `action` with its `fields`, the first nonce as its `rank`,
+ * and the number of `deliveries` that may have reached a mempool.
+ */
+class Drafts {
+  #agent;
+  #drafts = new WeakMap();
+  #executedRank = 0;
+
+  constructor(agent) {
+    this.#agent = agent;
+  }
+
+  async sign(fields, draft = { rank: fields.nonce }) {
+    const action = await signAction(fields);
+    this.#drafts.set(action, Object.assign(draft, { action, fields, deliveries: 0 }));
+    return action;
+  }
+
+  /** Return the draft of an action. That of a copy or of another agent's action has no `fields`. */
+  find(action) {
+    return this.#drafts.get(action) ?? { action, rank: 0, deliveries: 0 };
+  }
+
+  /** Record that an action has been executed, or may have been. */
+  noteExecuted({ rank }) {
+    if (rank > this.#executedRank) this.#executedRank = rank;
+  }
+
+  maySignAgain({ fields, rank }) {
+    return Boolean(fields) && rank >= this.#executedRank;
+  }
+
+  /** Sign refused actions again in order. Leave them unchanged, to be resent, while any of them may yet be executed. */
+  async renew(refused) {
+    const agent = this.#agent;
+    const stale = refused.filter(({ action, draft }) => action === draft.action);
+    const record = await readRecord(agent, refused[0].draft.fields);
+    // If the key has been replaced, the next attempt reports that.
+    const isSpent = ({ draft, refusal }) => record && !refusal.error?.waiting && draft.fields.nonce < record.next_nonce;
+    if (!record || !stale.every(isSpent)) return sleep(UNDECIDED_DELAY_MS);
+    const highestUsed = BigInt(record.next_nonce) - 1n;
+    if (highestUsed > agent.nonce) {
+      const [now, lowest] = [Date.now() * 1000, highestUsed + BigInt(NONCE_SKIP)];
+      const start = now > lowest ? now : lowest + BigInt(now % NONCE_SPREAD);
+      agent.nonce = start < Number.MAX_SAFE_INTEGER - 2 ** 40 ? Number(start) : start;
+    }
+    for (const draft of new Set(stale.map((entry) => entry.draft)))
+      await this.sign({ ...draft.fields, nonce: ++agent.nonce }, draft);
+  }
+}
+
 // Deliver an agent's signed actions once and in order, over its socket or over HTTP.
 //
 // A world refuses an action that arrives after one with a higher nonce, and a gateway that crashes forgets the actions
@@ -1761,30 +1954,39 @@ class SocketConnector {
 //
 // The actions of a failed socket are always repeated over HTTP. An action for which the gateway closes a socket thus
 // gets its error, and is not sent on one socket after another.
+//
+// An action whose nonce another program has used waits until all later actions have a result. The refused ones are then
+// signed again together, and return to the front.
 
 
 const [MAX_BATCH_ACTIONS, MAX_BATCH_BYTES] = [128, 250_000];
 const [COMMIT_WAIT_MS, UPLOAD_TIMEOUT_MS] = [30_000, 20_000];
 const ACTIONS_SCHEMA = 31;
+const MAX_SIGNING_ROUNDS = 20;
 
 class Outbox {
   /** Called with an AccessDenied. If it resolves to true, the actions are sent again instead of failing. */
   awaitAccess = async (_denial) => false;
   #agent;
   #connector = new SocketConnector();
-  #entries = new Set(); // each is { action, resolve, reject, socketResult }, the oldest first
+  #entries = new Set(); // each is { action, draft, rounds, resolve, reject, socketResult }, the oldest first
+  #refused = []; // the entries that wait for a new nonce, each with its `refusal`
+  #holdNewActions;
   #socket = null; // the socket that has taken the latest action
   #steps = Promise.resolve();
   #batchSize = MAX_BATCH_ACTIONS;
 
-  constructor(agent) {
+  constructor(agent, holdNewActions) {
     this.#agent = agent;
+    this.#holdNewActions = holdNewActions;
+    this.drafts = new Drafts(agent);
   }
 
   /** Send an action behind the earlier ones, and return its receipt. Throws the errors that `Agent.submit` lists. */
   send(action) {
     return new Promise((resolve, reject) => {
-      const entry = { action, resolve, reject, socketResult: null };
+      const draft = this.drafts.find(action);
+      const entry = { action: draft.action, draft, rounds: 0, resolve, reject, socketResult: null };
       this.#entries.add(entry);
       this.#schedule(() => this.#transmit(entry));
     });
@@ -1794,6 +1996,7 @@ class Outbox {
   #schedule(step) {
     this.#steps = this.#steps.then(step).catch((error) => {
       for (const entry of this.#entries) this.#fail(entry, error);
+      for (const entry of this.#refused.splice(0)) reportResult(entry, entry.refusal);
     });
   }
 
@@ -1804,6 +2007,7 @@ class Outbox {
     if (!this.#entries.has(entry)) return;
     if (!socket?.takesActions) return this.#postUpTo(entry);
     this.#socket = socket;
+    entry.draft.deliveries++;
     entry.socketResult = socket.send(entry.action).then((result) => {
       if (result) this.#settle(entry, result);
       else this.#schedule(() => this.#entries.has(entry) && this.#finishSocket());
@@ -1843,7 +2047,8 @@ class Outbox {
   }
 
   async #post(batch) {
-    const results = await postActions(this.#agent, batch.map(({ action }) => action?.bytes));
+    const countDelivery = () => batch.forEach(({ draft }) => draft.deliveries++);
+    const results = await postActions(this.#agent, batch.map(({ action }) => action?.bytes), countDelivery);
     // The refusal of a later action may be due to a missing earlier one, such as the registration.
     const firstOpen = results.findIndex((result) => !isFinalResult(result));
     const settled = firstOpen < 0 ? batch : batch.slice(0, firstOpen);
@@ -1855,18 +2060,54 @@ class Outbox {
 
   #settle(entry, result) {
     this.#entries.delete(entry);
-    if (result.error) entry.reject(new ActionNotTaken(inWords(result.error), result.error.code));
-    else if (result.ok) entry.resolve(result);
-    else entry.reject(new ActionNotTaken(`refused: ${result.message}`, result.code));
+    const { draft } = entry;
+    const { code } = result.error ?? result;
+    // After an earlier delivery, the pruned receipt may be that of this very action.
+    if (code !== "nonce_used" && !(code === "receipt_pruned" && draft.deliveries === 1)) {
+      if (!result.error || code === "receipt_pruned") this.drafts.noteExecuted(draft);
+      return reportResult(entry, result);
+    }
+    if (entry.action === draft.action) draft.deliveries--;
+    if (!this.drafts.maySignAgain(draft) || entry.rounds++ === MAX_SIGNING_ROUNDS) return reportResult(entry, result);
+    this.#holdNewActions();
+    this.#refused.push(Object.assign(entry, { refusal: result }));
+    if (this.#refused.length === 1) this.#schedule(() => this.#signAgain());
+  }
+
+  async #signAgain() {
+    await this.#finishSocket();
+    for (const entry of this.#entries) await this.#postUpTo(entry);
+    const refused = [];
+    for (const entry of this.#refused.splice(0).sort((a, b) => (a.draft.rank < b.draft.rank ? -1 : 1))) {
+      if (this.drafts.maySignAgain(entry.draft)) refused.push(entry);
+      else reportResult(entry, entry.refusal);
+    }
+    if (!refused.length) return;
+    try {
+      await this.drafts.renew(refused);
+    } catch {
+      // The free nonces are unknown. The callers get the refusals, which are accurate.
+      return refused.forEach((entry) => reportResult(entry, entry.refusal));
+    }
+    this.#entries = new Set([...refused, ...this.#entries]);
+    for (const entry of this.#entries) Object.assign(entry, { action: entry.draft.action, socketResult: null });
+    for (const entry of refused) await this.#postUpTo(entry);
   }
 
   #fail(entry, error) {
     const { action, reject } = entry;
     this.#entries.delete(entry);
+    if (entry.draft.deliveries && !mayConcernOneAction(error)) this.drafts.noteExecuted(entry.draft);
     if (error instanceof AccessDenied) reject(Object.assign(new AccessDenied(error.message, error), error, { action }));
     else if (error.code && error.retryable === false) reject(new ActionNotTaken(error.message, error.code));
     else reject(new OutcomeUnknown(error.message, action));
   }
+}
+
+function reportResult({ resolve, reject }, result) {
+  if (result.error) reject(new ActionNotTaken(inWords(result.error), result.error.code));
+  else if (result.ok) resolve(result);
+  else reject(new ActionNotTaken(`refused: ${result.message}`, result.code));
 }
 
 const hasBytes = ({ action }) => action?.bytes instanceof Uint8Array;
@@ -1878,7 +2119,7 @@ function mayConcernOneAction(error) {
 }
 
 /** Post encoded actions in one request, and return a result for each. The result of a single action is final. */
-async function postActions({ gateway, credentials }, actions) {
+async function postActions({ gateway, credentials }, actions, onAttempt) {
   const isSingle = actions.length === 1;
   const body = isSingle ? actions[0] : await encodeBatch(actions);
   const response = await request(`${gateway}v1/actions?wait=committed`, "application/json", {
@@ -1888,6 +2129,10 @@ async function postActions({ gateway, credentials }, actions) {
     body,
     timeoutMs: COMMIT_WAIT_MS + UPLOAD_TIMEOUT_MS * (1 + Math.floor((body?.length ?? 0) / MIN_BYTES_PER_TIMEOUT)),
     read: readJson,
+    onAttempt,
+  }).catch((error) => {
+    if (!isSingle || !["nonce_used", "receipt_pruned"].includes(error.code)) throw error;
+    return { error: { code: error.code, message: error.message, waiting: error.cause?.waiting } };
   });
   if (isSingle && isFinalResult(response)) return [response];
   if (!isSingle && response.results?.length === actions.length) return response.results;
@@ -1921,7 +2166,8 @@ const queues = new WeakMap();
 function queueOf(agent) {
   if (!queues.has(agent)) {
     const done = Promise.resolve();
-    queues.set(agent, { keyReady: done, idle: done, signed: done, pending: 0, outbox: new Outbox(agent) });
+    const outbox = new Outbox(agent, () => holdNewActions(agent));
+    queues.set(agent, { keyReady: done, idle: done, signed: done, pending: 0, outbox });
   }
   return queues.get(agent);
 }
@@ -1939,18 +2185,8 @@ function holdNewActions(agent) {
   queue.keyReady = queue.idle;
 }
 
-/**
- * Allocate the agent's next nonce, and return the arguments for `signAction`.
- *
- * A nonce from the clock lets several programs take turns as one agent. An action that `followsPending` one gets the
- * next number instead, so that the leader notices if the earlier action is delayed between the nodes, and waits for it.
- */
-function prepareAction(agent, kind, payload, { followsPending = false } = {}) {
-  const { world, id, key, publicKey } = agent;
-  const time = Date.now();
-  const nonce = (agent.nonce = Math.max(agent.nonce + 1, followsPending ? 0 : time * 1000));
-  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
-}
+/** Sign the result of `prepareAction`, such that the agent can sign it again if its nonce turns out to be used. */
+const signDraft = (agent, fields) => queueOf(agent).outbox.drafts.sign(fields);
 
 /**
  * Submit an action behind the agent's previous one, and return its receipt.
@@ -2248,7 +2484,7 @@ async function submitKeyChange(agent, next) {
   const proofContent = Uint8Array.of(...utf8.encode("agentworld/v1/rekey"), 0, ...fields);
   const action = prepareAction(agent, "agent.rekey", { public_key: next.publicKey });
   action.payload.proof = new Uint8Array(await (await requireEd25519()).sign("Ed25519", next.key, proofContent));
-  await submitAndWait(agent, await signAction(action)).catch(async (error) => {
+  await submitAndWait(agent, await signDraft(agent, action)).catch(async (error) => {
     // An interrupted call with the same key may have succeeded first.
     if (!(error instanceof ActionNotTaken && (await readRecord(agent, next)))) throw error;
   });
@@ -2294,6 +2530,15 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
   return request(address, "application/json", { signal, token, ca, read: readJson });
+}
+
+/**
+ * Return whether the gateway that serves the reads has last reported a stall, so that its data may be out of date.
+ * @param {string} gateway
+ * @returns {boolean}
+ */
+export function isStalled(gateway) {
+  return resolveTarget(`${withTrailingSlash(gateway)}v1/`).gateways.isStalled();
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -2393,7 +2638,7 @@ export async function* follow({
   let next = from;
   for (let failingSince = null; ; await sleep(1000)) {
     const connection = new AbortController();
-    let timer;
+    let timer, target;
     const restartIdleTimer = () => {
       clearTimeout(timer);
       timer = setTimeout(() => connection.abort(), STREAM_IDLE_TIMEOUT_MS);
@@ -2402,13 +2647,17 @@ export async function* follow({
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
+      const onAttempt = (attempted) => (target = attempted);
+      const options = { signal: connection.signal, token, ca, onAttempt, patience: 0 }; // this loop repeats requests
       const getStatus = () => request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson });
       next ??= (await getStatus()).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       failingSince = null;
-      for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
+      target.gateways.noteStall(target.gateway, response.headers.has("Agentworld-Stalled"));
+      for await (const { event, id, data, comment } of readServerSentEvents(response.body, restartIdleTimer)) {
+        if (comment && (await reportStall(target, comment === "stalled", { ...options, link: baseUrl }))) break;
+        if (!data && !id) continue;
         // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
         if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
@@ -2420,6 +2669,7 @@ export async function* follow({
       }
     } catch (error) {
       signal?.throwIfAborted();
+      if (connection.signal.aborted) target?.gateways.failOver(target.gateway); // the gateway has fallen silent
       failingSince ??= Date.now();
       if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince >= patience) throw error;
     } finally {
@@ -2476,7 +2726,7 @@ export class Agent {
   async sign(kind, payload) {
     const copy = copyPayload(payload);
     await queueOf(this).keyReady;
-    return signAction(prepareAction(this, kind, copy));
+    return signDraft(this, prepareAction(this, kind, copy));
   }
 
   /**
@@ -2612,7 +2862,7 @@ async function signAndSubmit(agent, kind, payload) {
   const queue = queueOf(agent);
   const { keyReady, idle: earlierOutcomes } = queue;
   const prepared = keyReady.then(() => prepareAction(agent, kind, payload, { followsPending: queue.pending++ > 0 }));
-  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
+  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signDraft(agent, action)));
   try {
     return await submitInOrder(agent, signed).finally(() => queue.pending--);
   } catch (error) {
@@ -2620,7 +2870,7 @@ async function signAndSubmit(agent, kind, payload) {
     await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
     if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey)))
       throw WRONG_KEY_TEXT.test(error.message) ? createWrongKeyError(agent.id) : error;
-    return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
+    return submitAndWait(agent, await signDraft(agent, prepareAction(agent, kind, payload)));
   }
 }
 

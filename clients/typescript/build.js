@@ -7,8 +7,8 @@ import { readFileSync, writeFileSync } from "node:fs";
 const page = new URL("../../node/agentworld_node/page/", import.meta.url);
 // Each module comes after its imports. Only the last one keeps its exports.
 const MODULES = [
-  "wire", "keys", "proof", "payloads", "errors", "credentials", "retries", "transport", "player", "websocket",
-  "socket", "outbox", "submission", "keyfile", "keystore", "rekey", "client",
+  "wire", "keys", "proof", "payloads", "errors", "credentials", "retries", "failover", "transport", "player",
+  "websocket", "socket", "nonces", "outbox", "submission", "keyfile", "keystore", "rekey", "client",
 ];
 
 const parts = MODULES.map((name) => {

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -60,7 +61,7 @@ class EventStreams:
         failed_urls: set[str] = set()
         search = SchemeSearch(self._transport)
         while to is None or first <= to:
-            url = self._transport.url  # a concurrent request may fail over in the meantime
+            url = self._transport.read_url  # a concurrent request may fail over in the meantime
             try:
                 if cursor.lost_at is not None:
                     await self._check_same_world(url, genesis)
@@ -75,7 +76,10 @@ class EventStreams:
                                 yield block
                             if document["height"] == to:
                                 return
+                cursor.mark_lost()  # the gateway is stalled, and the transport has chosen another
+                continue
             except (GatewayError, NotAvailable, WrongWorld) as failure:
+                self._transport.end_detour()
                 if search.skip(url, failure):
                     cursor.mark_lost()  # the next address may serve another world
                     continue
@@ -131,13 +135,16 @@ class EventStreams:
 
         An item is a block (a dict), a height up to which nothing matched the filter (an int), or a keep-alive (None).
         The end of the connection always raises GatewayUnreachable, so the caller must stop iterating once it has
-        reached ``to``.
+        reached ``to``. The iteration ends only if the gateway is stalled and another one is healthy.
         """
         query = ("" if to is None else f"&to={to}") + filter_query(wanted)
         try:
             async with self._transport.open_stream(url, f"/v1/events?from={height}{query}") as response:
-                async for document in _parse_events(url, response, self._transport.max_answer_bytes):
+                note_stall = partial(self._transport.note_stall, url)
+                async for document in _parse_events(url, response, self._transport.max_answer_bytes, note_stall):
                     yield document
+                    if document is None and await self._transport.leave_stalled(url, "/v1/events"):
+                        return
         except GatewayError as error:
             if not query or error.field not in ("to", "kind", "agent"):
                 raise
@@ -153,13 +160,13 @@ class EventStreams:
 
 
 async def _parse_events(
-    url: str, response: aiohttp.ClientResponse, limit: int
+    url: str, response: aiohttp.ClientResponse, limit: int, note_stall: Callable[..., None]
 ) -> AsyncGenerator[dict[str, Any] | int | None]:
     """Parse a response of server-sent events, whose lines may have up to ``limit`` bytes.
 
     Yields a dict for each block and None for a keep-alive comment. An id without data is yielded as an int: no block up
     to that height matches the filter. Raises GatewayError if the node ends the stream with an error or sends malformed
-    data.
+    data. Each keep-alive tells ``note_stall`` whether the gateway is stalled.
     """
     buffer, height = bytearray(), 0
     async for chunk in response.content.iter_any():
@@ -185,6 +192,7 @@ async def _parse_events(
             elif line.startswith(b"data:{"):
                 raise refusal(url, bytes(line[5:]), response.status)
             elif line.startswith(b":"):
+                note_stall(is_stalled=line == b": stalled")
                 yield None
         if len(buffer) > limit:
             remedy = "follow fewer kinds of events, or pass a higher max_answer_bytes to GatewayClient"

@@ -6,6 +6,9 @@ submissions are idempotent by action id. An attempt times out on silence, howeve
 
 A client may list a gateway both with http:// and with https://, so that it keeps working while TLS is turned on or off.
 An address with the wrong scheme is then skipped without a delay.
+
+A stalled gateway answers reads with old data, and says so. The client then probes its other addresses, and repeats the
+read at a healthy one. If there is none, it keeps the old data, because the whole world may have lost its quorum.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ log = logging.getLogger("agentworld_client.gateway")
 CBOR = "application/cbor"
 ACCEPT_CBOR = {"Accept": CBOR}
 ACCEPT_JSON = {"Accept": "application/json"}
+STALLED_HEADER = "Agentworld-Stalled"
 CONNECT_SECONDS = 5.0
 MAX_ANSWER_BYTES = 32 * 1024 * 1024
 MIN_BACKOFF_SECONDS = 0.1
@@ -65,6 +69,10 @@ _WARN_AT_BACKOFF_SECONDS = 0.5
 _PAUSE_WARNING_GAP_SECONDS = 60.0
 # The status is small, and a control plane waits for that of every node. A node must not delay it by sending slowly.
 _FIXED_DEADLINE_PATH = "/v1/status"
+_PROBE_PATH = "/v1/player/world"  # every role may read it
+_PROBE_INTERVAL_SECONDS = 2.0
+# Old data on these routes is worth a warning. The others return history, or serve to diagnose the stall.
+_LIVE_DATA_PATHS = ("/v1/head", "/v1/state", "/v1/player/", "/v1/events")
 _CONNECT_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
 _STREAM_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS, sock_read=60)
 _JITTER = random.SystemRandom()  # unlike a seeded generator, it differs between forked processes
@@ -106,6 +114,17 @@ class HttpTransport:
         self.paused_at = -math.inf  # when a gateway last reported that the world is paused
         self.is_outage_logged = False
         self._has_reached_gateway = False
+        self.stalled_urls: set[str] = set()
+        self.pooled_at: str | None = None
+        """The last gateway that has accepted an action which no caller waits for, and so none would resend."""
+        self._detours: dict[str, str] = {}  # from a stalled gateway that keeps the actions, to the one for reads
+        self._probe_lock, self._next_probe_at = asyncio.Lock(), -math.inf
+        self._is_stall_logged = False
+
+    @property
+    def read_url(self) -> str:
+        """The address that gets the next read."""
+        return self._detours.get(self.url, self.url)
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -128,6 +147,76 @@ class HttpTransport:
         """Switch to the next gateway address, in round-robin order."""
         self._other_urls.append(self.url)
         self.url = self._other_urls.pop(0)
+
+    def end_detour(self) -> None:
+        """Read from the current address again, because a read has failed."""
+        self._detours.clear()
+
+    def note_stall(self, url: str, *, is_stalled: bool) -> None:
+        """Record whether a gateway has just reported that it is stalled."""
+        if is_stalled:
+            self.stalled_urls.add(url)
+        elif url in self.stalled_urls:
+            self.stalled_urls.remove(url)
+            self._detours.pop(url, None)
+            self._is_stall_logged = False
+
+    async def leave_stalled(self, url: str, path: str) -> bool:
+        """If the gateway at ``url`` is stalled, switch to a healthy one. Return whether to repeat the read there."""
+        if url not in self.stalled_urls:
+            return False
+        if self.read_url in self.stalled_urls:
+            await self.prefer_healthy()
+        if self.read_url not in self.stalled_urls:
+            return self.read_url != url
+        # A control plane polls with a new client each time, which has no patience. It reports the stall itself.
+        if self.patience and not self._is_stall_logged and path.startswith(_LIVE_DATA_PATHS):
+            self._is_stall_logged = True
+            message = "gateway %s is stalled, so its data may be out of date; `agentworld status` shows the cause"
+            log.warning(message, without_credentials(url))
+        return False
+
+    async def prefer_healthy(self) -> None:
+        """Probe the gateways, and leave a stalled one for a healthy one. Concurrent callers share the probes."""
+        now = asyncio.get_running_loop().time
+        async with self._probe_lock:
+            if not self._other_urls or now() < self._next_probe_at:
+                return
+            healthy = await self._find_healthy(self.read_url)
+            self._next_probe_at = now() + _PROBE_INTERVAL_SECONDS
+        if healthy is None:
+            return
+        self._detours.clear()
+        if self.url == self.pooled_at:
+            # Later actions would overtake one that waits there. They move when that gateway answers `no_quorum`.
+            self._detours[self.url] = healthy
+            return
+        for _ in range(self.urls.index(healthy)):
+            self.fail_over()
+
+    async def _find_healthy(self, url: str) -> str | None:
+        """If ``url`` is stalled, return a gateway of the same world that is neither stalled nor further behind."""
+        own = await self._probe(url)
+        if url not in self.stalled_urls:
+            return None
+        for other in self.urls:
+            if other == url or (world := await self._probe(other)) is None or other in self.stalled_urls:
+                continue
+            if own is None or (world.get("key_scope") == own.get("key_scope") and world["height"] >= own["height"]):
+                return other
+        return None
+
+    async def _probe(self, url: str) -> dict[str, Any] | None:
+        """Return the public facts about a gateway's world, or None if it does not provide them in time."""
+        try:
+            async with asyncio.timeout(min(CONNECT_SECONDS, self.request_timeout)):
+                world = parse_object(_PROBE_PATH, await self.request_once(url, "GET", _PROBE_PATH, headers=ACCEPT_JSON))
+        except (AgentWorldError, TimeoutError) as error:
+            log.debug("failed to probe the gateway %s: %r", without_credentials(url), error)
+            return None
+        if world.get("stalled"):  # a gateway before 0.5.0 sends no header
+            self.note_stall(url, is_stalled=True)
+        return world if isinstance(world.get("height"), int) else None
 
     def note_success(self) -> None:
         """Record that a gateway has answered a request."""
@@ -158,19 +247,25 @@ class HttpTransport:
         """
         started_at = asyncio.get_running_loop().time()
         retries: Retries | None = None
+        is_read = method == "GET"
         while True:
-            url = self.url  # a concurrent request may fail over in the meantime
+            url = self.read_url if is_read else self.url  # a concurrent request may fail over in the meantime
             transfer = Transfer(self.request_timeout)
             try:
                 body = await self.request_once(url, method, path, data=data, headers=headers, transfer=transfer)
             except (GatewayError, GatewayUnreachable) as failure:
                 if isinstance(failure, GatewayUnreachable):
                     started_at = transfer.progress_at  # a long transfer that breaks must not have used up its retries
+                if is_read and failure.retryable:
+                    self.end_detour()
+                elif is_read and await self.leave_stalled(url, path):
+                    continue  # a healthy gateway may have the key or the agent that this one lacks
                 retries = retries or Retries(self, started_at, wait_seconds=_requested_wait(path))
                 await retries.wait(url, failure)
             else:
                 self.note_success()
-                return body
+                if not (is_read and await self.leave_stalled(url, path)):
+                    return body
 
     async def request_once(
         self,
@@ -261,19 +356,20 @@ class HttpTransport:
         aiohttp drops the token if a redirect leads to another origin.
         """
         session = self._require_session()
-        url, candidates = self._credentials.resolve(url)
+        address, candidates = self._credentials.resolve(url)
         credentials = next(candidates)
         while True:
             response = await session.request(
                 method,
-                url + path,
+                address + path,
                 data=data,
                 headers=_with_token(headers, credentials),
                 timeout=timeout,
-                ssl=_ssl_option(url, credentials.tls or choose_tls_context(session, url)),
+                ssl=_ssl_option(address, credentials.tls or choose_tls_context(session, address)),
                 allow_redirects=self._follow_redirects,
             )
             if response.status != Unauthenticated.http_status or (other := next(candidates, None)) is None:
+                self.note_stall(url, is_stalled=STALLED_HEADER in response.headers)
                 return response
             response.release()
             credentials = other

@@ -150,6 +150,8 @@ class Player:
             lines = [self._describe_presence(view)]
             if is_paused:
                 lines.append("The world is paused. Actions are queued until it resumes.")
+            if self.me.client.is_stalled:
+                lines.append("The connection to the world is stalled, so this may be out of date.")
             if view is not None:
                 lines += self._describe_others(view["others"])
             if (rules := describe_rules(self._watch.description)) != self._shown_rules:

@@ -30,6 +30,7 @@ from agentworld_node.api.limits import (
     in_decoder_thread,
 )
 from agentworld_node.api.requests import JSON, accepts_gzip, compressed_json_response, parse_number, query_integer
+from agentworld_node.api.stalls import STALLS
 from agentworld_node.api.subscribers import KEEPALIVE_INTERVAL_SECONDS, BlockRenderer, Subscriber, Subscribers
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.node import Node
@@ -211,6 +212,8 @@ class _Stream:
             self._compressor = zlib.compressobj(wbits=16 + GZIP_WINDOW_BITS, memLevel=GZIP_MEMORY_LEVEL)
         self._last_write_at = 0.0
         self._scanned_height = 0
+        self.stalls = request.app[STALLS]
+        self._has_reported_stall = self.stalls.is_stalled()  # in the response's header
 
     async def write(self, text: bytes) -> None:
         """Send data immediately, and wait until the kernel accepts it. A slow client delays only its own stream."""
@@ -237,6 +240,8 @@ class _Stream:
         finally:
             self.account.release(len(blocks))
             blocks.clear()
+        if self._has_reported_stall:
+            await self.keep_alive()  # a busy stream would otherwise never report the end of the stall
 
     async def read(
         self, node: Node, start: int, end: int, event_filter: EventFilter
@@ -261,14 +266,17 @@ class _Stream:
         return transport is None or transport.is_closing()
 
     async def keep_alive(self, *, quiet_seconds: float = KEEPALIVE_INTERVAL_SECONDS) -> None:
-        """Send a keep-alive comment if nothing was sent for ``quiet_seconds``.
+        """Send a keep-alive comment if nothing was sent for ``quiet_seconds``, or to report a stall or its end.
 
         Its event id is the height up to which blocks have been searched for this client. A client that reconnects
         resumes after that height, so the blocks that did not match its filter are not searched again.
         """
         id_line = b"id: %d\n" % self._scanned_height if self._scanned_height else b""
-        if asyncio.get_running_loop().time() - self._last_write_at >= quiet_seconds:
-            await self.write(b": alive\n%b\n" % id_line)
+        is_stalled = self.stalls.is_stalled()
+        is_due = asyncio.get_running_loop().time() - self._last_write_at >= quiet_seconds
+        if is_due or is_stalled or self._has_reported_stall:
+            self._has_reported_stall = is_stalled
+            await self.write(b": %b\n%b\n" % (b"stalled" if is_stalled else b"alive", id_line))
 
     async def end(self) -> None:
         """Write the gzip trailer of a compressed stream, which shows the client that the stream is complete."""
@@ -300,7 +308,7 @@ async def _stream_blocks(
             continue
         subscriber = Subscriber(event_filter, height, to, try_retain=stream.account.try_retain)
         connection_of(stream.request).on_lost = subscriber.wake
-        with subscribers.subscribe(subscriber):
+        with subscribers.subscribe(subscriber), stream.stalls.interrupting(subscriber.wake):
             while subscriber.next_height <= to and not subscriber.is_behind and not node.stopping.is_set():
                 await subscriber.wakeup.wait()
                 subscriber.wakeup.clear()

@@ -37,6 +37,7 @@ from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.api.receipts import status_document
 from agentworld_node.api.requests import compressed_json_response, query_integer
 from agentworld_node.api.screening import usable_description
+from agentworld_node.api.stalls import STALLS
 from agentworld_node.gateway.client_admission import stopping_error
 
 PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
@@ -68,7 +69,7 @@ async def world(request: web.Request) -> web.Response:
         )
         if agent_id := _client_of(request).agent_id:
             fields["agent_id"] = agent_id
-        if node.availability.outage():
+        if request.app[STALLS].is_stalled():
             fields["stalled"] = True
         return await compressed_json_response(request, json.dumps(fields).encode())
 
@@ -179,22 +180,25 @@ async def _wait_for_block(request: web.Request, height: int, *, deadline: float)
     """Wait until the block at ``height`` is committed or the deadline passes. Return whether any time is left.
 
     The wait also ends if the client disconnects, or if the guard disconnects it because its token is revoked. Raises
-    NotAvailable if the node stops, so that the client moves on to another node.
+    NotAvailable if the node stops, so that the client moves on to another node. A stall leaves no time.
     """
     reads, now = request.app[PLAYER_READS], asyncio.get_running_loop().time
     node = reads.node
     if height > node.ledger.height and now() < deadline:
-        with reads.limits.stream(request, of_agent=True):
+        stalled: asyncio.Future[bool] = asyncio.Future()
+        with reads.limits.stream(request, of_agent=True), request.app[STALLS].interrupting(stalled.cancel):
             committed = asyncio.create_task(node.ledger.wait_height(height, seconds=deadline - now()))
             stopping = asyncio.create_task(node.stopping.wait())
             try:
                 async with connection_of(request).while_connected():
-                    await asyncio.wait((committed, stopping), return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait((committed, stopping, stalled), return_when=asyncio.FIRST_COMPLETED)
             finally:
                 committed.cancel()
                 stopping.cancel()
         if node.stopping.is_set():
             raise stopping_error()
+        if stalled.done():
+            return False
     return now() < deadline
 
 

@@ -83,6 +83,7 @@ from agentworld_node.api.requests import (
     query_flag,
     query_integer,
 )
+from agentworld_node.api.stalls import STALLS, StallMonitor
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.api.submission import SUBMITTER, Submitter, submit
 from agentworld_node.api.subscribers import Subscribers
@@ -159,16 +160,20 @@ def build_app(node: Node) -> web.Application:
     app[REPORTER] = StatusReporter(node)
     app[LIMITS] = limits
     app[SUBSCRIBERS] = subscribers = Subscribers(node)
+    app[STALLS] = stalls = StallMonitor(node)
     app[DESCRIPTIONS] = Descriptions()
     app[PLAYER_READS] = PlayerReads(node, app[LIMITS], app[DESCRIPTIONS])
     app[SUBMITTER] = Submitter(app[PLAYER_READS], guard)
     app[ACTION_SOCKETS] = sockets = ActionSockets(app[SUBMITTER])
     reader_monitor = StalledReaderMonitor()
-    app.on_response_prepare.extend((reader_monitor.track, _set_default_cache_control, guard.add_headers))
+    app.on_response_prepare.extend(
+        (reader_monitor.track, _set_default_cache_control, guard.add_headers, stalls.add_header)
+    )
     background_tasks = (
         reader_monitor.watch,
         subscribers.deliver_blocks,
         subscribers.trigger_keepalives,
+        stalls.watch,
         guard.end_revoked_requests,
         guard.fetch_issuer_keys,
         sockets.check_deadlines,

@@ -7,6 +7,7 @@ import { invalidSetting, markFixed, splitTokenLink } from "./credentials.js";
 import { ActionNotTaken, GatewayError, inWords } from "./errors.js";
 import { createFileKeyStore } from "./keyfile.js";
 import { createBrowserKeyStore } from "./keystore.js";
+import { prepareAction } from "./nonces.js";
 import { findSchemaViolation } from "./payloads.js";
 import {
   keyRecoveries,
@@ -20,9 +21,9 @@ import {
 import { check, checkBlock, checkNextDirectory, decodeMessage, verifyStateProof } from "./proof.js";
 import { createWrongKeyError, replaceKey, resumeKeyChange, useKeyStore } from "./rekey.js";
 import { PATIENCE_MS, sleep } from "./retries.js";
-import { holdNewActions, prepareAction, queueOf, submitAndWait, submitInOrder, trackOutcome } from "./submission.js";
-import { readJson, readServerSentEvents, request } from "./transport.js";
-import { contentId, decode, encode, signAction, unhex, utf8 } from "./wire.js";
+import { holdNewActions, queueOf, signDraft, submitAndWait, submitInOrder, trackOutcome } from "./submission.js";
+import { readJson, readServerSentEvents, reportStall, request, resolveTarget } from "./transport.js";
+import { contentId, decode, encode, unhex, utf8 } from "./wire.js";
 
 export { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 export { makeKey, readKey } from "./keys.js";
@@ -57,6 +58,15 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
   return request(address, "application/json", { signal, token, ca, read: readJson });
+}
+
+/**
+ * Return whether the gateway that serves the reads has last reported a stall, so that its data may be out of date.
+ * @param {string} gateway
+ * @returns {boolean}
+ */
+export function isStalled(gateway) {
+  return resolveTarget(`${withTrailingSlash(gateway)}v1/`).gateways.isStalled();
 }
 
 // The most recently requested description of each gateway, as a promise. It resolves to null if the request failed.
@@ -156,7 +166,7 @@ export async function* follow({
   let next = from;
   for (let failingSince = null; ; await sleep(1000)) {
     const connection = new AbortController();
-    let timer;
+    let timer, target;
     const restartIdleTimer = () => {
       clearTimeout(timer);
       timer = setTimeout(() => connection.abort(), STREAM_IDLE_TIMEOUT_MS);
@@ -165,13 +175,17 @@ export async function* follow({
       signal?.throwIfAborted();
       signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
       restartIdleTimer();
-      const options = { signal: connection.signal, token, ca, patience: 0 }; // this loop repeats the requests
+      const onAttempt = (attempted) => (target = attempted);
+      const options = { signal: connection.signal, token, ca, onAttempt, patience: 0 }; // this loop repeats requests
       const getStatus = () => request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson });
       next ??= (await getStatus()).head.height + 1;
       const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       failingSince = null;
-      for await (const { event, id, data } of readServerSentEvents(response.body, restartIdleTimer)) {
+      target.gateways.noteStall(target.gateway, response.headers.has("Agentworld-Stalled"));
+      for await (const { event, id, data, comment } of readServerSentEvents(response.body, restartIdleTimer)) {
+        if (comment && (await reportStall(target, comment === "stalled", { ...options, link: baseUrl }))) break;
+        if (!data && !id) continue;
         // The token may have been rotated. The next request sends the current one, and fails if that is invalid too.
         if (event === "problem" && ACCESS_CODES.includes(data.error.code)) break;
         if (event === "problem") throw new GatewayError(inWords(data.error), { ...data.error, retryable: false });
@@ -183,6 +197,7 @@ export async function* follow({
       }
     } catch (error) {
       signal?.throwIfAborted();
+      if (connection.signal.aborted) target?.gateways.failOver(target.gateway); // the gateway has fallen silent
       failingSince ??= Date.now();
       if ((error instanceof GatewayError && !error.retryable) || Date.now() - failingSince >= patience) throw error;
     } finally {
@@ -239,7 +254,7 @@ export class Agent {
   async sign(kind, payload) {
     const copy = copyPayload(payload);
     await queueOf(this).keyReady;
-    return signAction(prepareAction(this, kind, copy));
+    return signDraft(this, prepareAction(this, kind, copy));
   }
 
   /**
@@ -375,7 +390,7 @@ async function signAndSubmit(agent, kind, payload) {
   const queue = queueOf(agent);
   const { keyReady, idle: earlierOutcomes } = queue;
   const prepared = keyReady.then(() => prepareAction(agent, kind, payload, { followsPending: queue.pending++ > 0 }));
-  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signAction(action)));
+  const signed = prepared.then((action) => checkPayload(agent, kind, payload).then(() => signDraft(agent, action)));
   try {
     return await submitInOrder(agent, signed).finally(() => queue.pending--);
   } catch (error) {
@@ -383,7 +398,7 @@ async function signAndSubmit(agent, kind, payload) {
     await earlierOutcomes; // the earlier actions may have to be signed again too, and must stay ahead
     if (!(await keyRecoveries.get(agent)?.((await prepared).publicKey)))
       throw WRONG_KEY_TEXT.test(error.message) ? createWrongKeyError(agent.id) : error;
-    return submitAndWait(agent, await signAction(prepareAction(agent, kind, payload)));
+    return submitAndWait(agent, await signDraft(agent, prepareAction(agent, kind, payload)));
   }
 }
 

@@ -10,6 +10,7 @@ const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
 const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
+export const GATEWAY_SEPARATOR = /\s*,\s*(?=https?:\/\/)/i;
 const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
 const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
 const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
@@ -18,6 +19,12 @@ const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
 
 /** Split an address such as URL/#token=TOKEN into the `address` without the token, and the `token` if there is one. */
 export function splitTokenLink(address) {
+  if (GATEWAY_SEPARATOR.test(address)) {
+    const links = String(address).split(GATEWAY_SEPARATOR).map(splitTokenLink);
+    const [token, other] = new Set(links.map((link) => link.token).filter(Boolean));
+    if (other) throw invalidSetting("gateway", "has links with different tokens; use the links of one player");
+    return { address: links.map((link) => link.address).join(), token };
+  }
   const { base, token, path = "/" } = String(address).trim().match(TOKEN_LINK)?.groups ?? {};
   return token === undefined ? { address } : { address: base + path, token: unescapeToken(token) };
 }

@@ -10,9 +10,10 @@
 
 import { invalidSetting } from "./credentials.js";
 import { ActionNotTaken } from "./errors.js";
+import { prepareAction } from "./nonces.js";
 import { keyRecoveries, readPlayerRoute, readRecord } from "./player.js";
-import { holdNewActions, prepareAction, submitAndWait } from "./submission.js";
-import { encode, hex, requireEd25519, signAction, utf8 } from "./wire.js";
+import { holdNewActions, signDraft, submitAndWait } from "./submission.js";
+import { encode, hex, requireEd25519, utf8 } from "./wire.js";
 
 /** The first protocol version in which a key can be replaced. */
 export const AGENT_KEYS_VERSION = 5;
@@ -101,7 +102,7 @@ async function submitKeyChange(agent, next) {
   const proofContent = Uint8Array.of(...utf8.encode("agentworld/v1/rekey"), 0, ...fields);
   const action = prepareAction(agent, "agent.rekey", { public_key: next.publicKey });
   action.payload.proof = new Uint8Array(await (await requireEd25519()).sign("Ed25519", next.key, proofContent));
-  await submitAndWait(agent, await signAction(action)).catch(async (error) => {
+  await submitAndWait(agent, await signDraft(agent, action)).catch(async (error) => {
     // An interrupted call with the same key may have succeeded first.
     if (!(error instanceof ActionNotTaken && (await readRecord(agent, next)))) throw error;
   });

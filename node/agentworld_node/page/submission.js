@@ -19,7 +19,8 @@ const queues = new WeakMap();
 export function queueOf(agent) {
   if (!queues.has(agent)) {
     const done = Promise.resolve();
-    queues.set(agent, { keyReady: done, idle: done, signed: done, pending: 0, outbox: new Outbox(agent) });
+    const outbox = new Outbox(agent, () => holdNewActions(agent));
+    queues.set(agent, { keyReady: done, idle: done, signed: done, pending: 0, outbox });
   }
   return queues.get(agent);
 }
@@ -37,18 +38,8 @@ export function holdNewActions(agent) {
   queue.keyReady = queue.idle;
 }
 
-/**
- * Allocate the agent's next nonce, and return the arguments for `signAction`.
- *
- * A nonce from the clock lets several programs take turns as one agent. An action that `followsPending` one gets the
- * next number instead, so that the leader notices if the earlier action is delayed between the nodes, and waits for it.
- */
-export function prepareAction(agent, kind, payload, { followsPending = false } = {}) {
-  const { world, id, key, publicKey } = agent;
-  const time = Date.now();
-  const nonce = (agent.nonce = Math.max(agent.nonce + 1, followsPending ? 0 : time * 1000));
-  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
-}
+/** Sign the result of `prepareAction`, such that the agent can sign it again if its nonce turns out to be used. */
+export const signDraft = (agent, fields) => queueOf(agent).outbox.drafts.sign(fields);
 
 /**
  * Submit an action behind the agent's previous one, and return its receipt.

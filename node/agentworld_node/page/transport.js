@@ -2,6 +2,7 @@
 
 import { environmentToken, fetchWithTrust, resolveToken, resolveTrust, splitTokenLink } from "./credentials.js";
 import { AccessDenied, GatewayError, inWords } from "./errors.js";
+import { splitGateways } from "./failover.js";
 import { awaitNewToken, isKnownGateway, rememberGateway, Retries, sleep } from "./retries.js";
 import { fromJson } from "./wire.js";
 
@@ -14,6 +15,7 @@ const TOKEN_REASONS = [
 ];
 const CERTIFICATE_ERROR_CODES = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE/;
 export const MIN_BYTES_PER_TIMEOUT = 32 * 1024; // a transfer that is slower than this counts as silent
+const PROBE_TIMEOUT_MS = 5000;
 const STILL_PENDING = "the action is still pending and may be committed later";
 
 /**
@@ -63,15 +65,32 @@ function resolveUrl(address) {
   }
 }
 
-/** Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's. */
+/**
+ * Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's.
+ *
+ * The URL is at `gateway`, which is the current one of the link's `gateways`.
+ */
 export function resolveTarget(link, token) {
   const { address, token: linkToken } = splitTokenLink(link);
-  const url = resolveUrl(address);
+  const { gateways, path } = splitGateways(address);
+  const url = resolveUrl(gateways.current + path);
   if (!/^https?:/.test(url)) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url) };
+  return { url, token: token ?? linkToken ?? environmentToken(url), gateways, gateway: gateways.current };
+}
+
+/** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
+export function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal }) {
+  gateways.noteStall(gateway, isStalled);
+  return gateways.leaveStalled(gateway, (address) =>
+    withDeadline(PROBE_TIMEOUT_MS, signal, async (deadline) => {
+      const { url, token: source } = resolveTarget(`${address}/v1/player/world`, token ?? splitTokenLink(link).token);
+      const options = { trust: resolveTrust(url, ca, deadline), signal: deadline, read: readJson };
+      return (await requestOnce(url, await resolveToken(source), options)).value;
+    }),
+  );
 }
 
 /**
@@ -80,27 +99,34 @@ export function resolveTarget(link, token) {
  * With `read`, return the result of that function for the response, so that a body that is cut off is requested again.
  * An attempt fails after `timeoutMs` of silence. Outages and temporary refusals are retried as `Retries` decides, and
  * `onRetry` is called with each error and its cause. Any request may be repeated, because an action is executed at most
- * once. A denied request is repeated only with a new token.
+ * once. A denied request is repeated only with a new token. Each retry goes to the link's next gateway, and so does a
+ * read that a stalled gateway has answered, if another is healthy. `onAttempt` is called with each attempt's target.
  */
-export async function request(link, accept, { token: tokenOption, ca, patience, onRetry, ...options } = {}) {
-  const { url, token } = resolveTarget(link, tokenOption);
+export async function request(link, accept, { token: tokenOption, ca, patience, onRetry, onAttempt, ...options } = {}) {
   const { signal, timeoutMs } = options;
   const headers = { Accept: accept, ...options.headers };
-  const retries = new Retries(url, patience);
-  for (let wasDenied = false; ; ) {
-    let sentToken;
+  for (let wasDenied = false, retries; ; ) {
+    const target = resolveTarget(link, tokenOption);
+    const { url, token, gateways, gateway } = target;
+    retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
+    let sentToken, isStalled;
+    const onResponse = (response) => (isStalled = response.headers.has("Agentworld-Stalled"));
+    onAttempt?.(target);
     const attempt = async (deadline, onBytes) => {
       const trust = resolveTrust(url, ca, deadline);
       sentToken = await resolveToken(token);
-      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes });
+      return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes, onResponse });
     };
     const outcome = await (timeoutMs ? withDeadline(timeoutMs, signal, attempt) : attempt(signal)).catch((error) => ({
       error,
       cause: error?.retryable && "unreachable",
     }));
+    const { error, cause } = outcome;
+    const isAnsweredRead = options.read && !options.method && !cause && isStalled !== undefined;
+    if (isAnsweredRead && (await reportStall(target, isStalled, { link, token: tokenOption, ca, signal }))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
-    const { error, cause } = outcome;
+    if (cause) gateways.failOver(gateway);
     if (error instanceof AccessDenied) {
       if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
       wasDenied = true;
@@ -115,8 +141,9 @@ export async function request(link, accept, { token: tokenOption, ca, patience, 
 }
 
 /** Send one request. Return its `value`, or the failure for `Retries`. Throws if there is no complete response. */
-async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes }) {
+async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes, onResponse }) {
   const response = await send(url, token, trust, { method, headers, body, signal });
+  onResponse?.(response);
   const throwIncomplete = (error) => {
     const isOtherFormat = error instanceof SyntaxError && !response.headers.get("Content-Type")?.includes("/json");
     throw isOtherFormat ? error : new GatewayError("the gateway's response was cut off");
@@ -135,7 +162,9 @@ function parseFailure(response, text, url) {
   if (denial) return { error: denial };
   if (gatewayError) {
     const cause = isTemporary(error) && "busy";
-    return { error: new GatewayError(inWords(error), error), cause, retryAfterMs: error.retry_after_ms };
+    const refusal = new GatewayError(inWords(error), error);
+    if (error.waiting) refusal.cause = error; // it names the pending action that has the same nonce
+    return { error: refusal, cause, retryAfterMs: error.retry_after_ms };
   }
   if (status === "pooled") return { error: new GatewayError(STILL_PENDING), cause: "busy" };
   return parseForeignFailure(response, text, url);
@@ -228,7 +257,7 @@ export async function* readServerSentEvents(body, onChunk) {
     buffered = messages.pop();
     for (const message of messages) {
       const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
-      if (fields.data || fields.id) yield { ...fields, data: fields.data && fromJson(fields.data) };
+      yield { ...fields, comment: fields[""], data: fields.data && fromJson(fields.data) };
     }
   }
 }

@@ -108,6 +108,32 @@ for (const [respond, type] of [[() => new Response("", { status: 503 }), Outcome
     await succeeds(tmp_path, MOCKED + program)
 
 
+async def test_action_is_not_signed_again_while_the_original_may_be_executed(tmp_path: Path) -> None:
+    program = """
+delete process.getBuiltinModule;
+const ivy = new Agent({ gateway, world: "aurora", id: "ivy", ...(await makeKey()) });
+const refuse = (code, waiting) =>
+  Response.json({ error: { code, waiting, message: code, retryable: false } }, { status: 409 });
+for (const [answers, ahead, expected] of [
+  [[refuse("receipt_pruned")], 9, ["committed", 2]],
+  [[new Response("", { status: 502 }), refuse("receipt_pruned")], 9, ["receipt_pruned", 1]],
+  [[refuse("nonce_used", "rival")], 9, ["committed", 1]],
+  [[refuse("nonce_used")], 0, ["committed", 1]],
+  [Array.from({ length: 99 }, () => refuse("nonce_used")), 9, ["nonce_used", 21]],
+]) {
+  const versions = new Set();
+  globalThis.fetch = async (_, { body }) => {
+    if (!body) return Response.json({ next_nonce: ivy.nonce + ahead });
+    versions.add(body.join());
+    return answers.shift() ?? Response.json({ status: "committed", ok: true });
+  };
+  const { status, code } = await ivy.submit(await ivy.sign("agent.leave", {})).catch((error) => error);
+  assert.deepEqual([status ?? code, versions.size], expected);
+}
+"""
+    await succeeds(tmp_path, MOCKED + program)
+
+
 async def test_late_token_is_awaited_and_a_withdrawn_one_is_final(tmp_path: Path) -> None:
     program = """
 let [valid, requests] = ["old", 0];

@@ -78,6 +78,33 @@ async def test_a_gateway_serves_reads_and_reports_the_stall_of_an_idle_world(fou
     assert (await get(four.nodes["v0"].url, "/readyz"))[0] == 503, "a rolling update must not go on"
 
 
+async def test_an_open_stream_leaves_a_validator_that_is_cut_off(four: MemoryWorld) -> None:
+    four.hub.partition([peer_id("v3")], [peer_id(name) for name in ("v0", "v1", "v2", "g0")])
+    async with GatewayClient(f"{four.nodes['v3'].url},{four.nodes['g0'].url}") as client, asyncio.timeout(120):
+        await four.commit("g0", registrations(1)[1])
+        assert [block["height"] async for block in client.events(1, to=2)] == [1, 2]
+
+
+async def test_reads_leave_a_stalled_gateway_but_no_action_overtakes_one_that_waits_there(single: MemoryWorld) -> None:
+    (agent,), (registration,) = registrations(1)
+    await single.commit("g0", [registration])
+    single.hub.partition([peer_id("g0")], [peer_id("v0"), peer_id("g1")])
+    async with GatewayClient(f"{single.nodes['g0'].url},{single.nodes['v0'].url}", patience=0) as client:
+        await client.submit([agent.act("agent.move", {"to": [1, 0]})])
+        await wait_for_outage(single.nodes["g0"])
+        await single.commit("v0", registrations(1, prefix="other")[1])
+        assert (await client.tip()).height == 3
+        (result,) = await client.submit([agent.act("agent.move", {"to": [2, 0]})])
+        assert result["error"]["code"] == "not_available"
+
+
+async def test_an_action_that_a_gateway_accepted_before_its_stall_is_resent_to_another(single: MemoryWorld) -> None:
+    single.hub.partition([peer_id("g0")], [peer_id("v0"), peer_id("g1")])
+    async with GatewayClient(f"{single.nodes['g0'].url},{single.nodes['g1'].url}", patience=120) as client:
+        actions = registrations(1)[1]
+        assert [(await client.submit(actions, wait=True))[0]["status"] for _ in range(2)] == ["pooled", "committed"]
+
+
 async def test_an_observer_stays_ready_and_reports_the_stall(four: MemoryWorld) -> None:
     (observer,) = await four.start("g1", roles=("observer",))
     await eventually(lambda: observer.node.revocations_synced.is_set() and observer.node.not_serving() is None)
