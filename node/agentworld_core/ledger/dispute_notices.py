@@ -136,6 +136,10 @@ class NoticeBoard:
         """Return whether this validator's notices have a subject."""
         return subject in self._own
 
+    def is_named(self, action_id: str) -> bool:
+        """Return whether any validator announces an action."""
+        return action_id in self._own or any(action_id in heard for heard in self._heard.values())
+
     def is_named_successor(self, action_id: str) -> bool:
         """Return whether any validator announces an action because it follows another announced one."""
         return any(action_id in heard and heard[action_id][1] == SUCCESSOR for heard in self._heard.values())

@@ -40,6 +40,8 @@ from agentworld_core.ordering.mempool import Mempool, PendingAction
 
 CONFIRMATION_MS = 6000
 """A leader steps down if no quorum has confirmed its failure after this time, which covers three timeouts."""
+GAP_MS = SET_ASIDE_MS - 2 * NOTICE_VALID_MS
+"""How long the successors of an action are announced. It ends before the sender may submit them again."""
 MAX_CLOCK_ERROR_MS = 600_000
 """A timestamp that is further from the arrival of its action does not come from a running clock."""
 
@@ -61,7 +63,7 @@ class Trial:
     proposer_id: str
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(kw_only=True)
 class _Gap:
     """An announced action. ``signed_before_ms`` is a time that its agent's clock had reached at the announcement."""
 
@@ -69,6 +71,15 @@ class _Gap:
     public_key: bytes
     nonce: int
     signed_before_ms: int | None
+    last_nonce: int  #: the nonce of its latest known successor, or its own
+    until_ms: int
+
+    def precedes(self, action: ActionEnvelope) -> bool:
+        return action.actor_id == self.actor_id and action.public_key == self.public_key and action.nonce > self.nonce
+
+    def was_unknown_to(self, action: ActionEnvelope) -> bool:
+        """Return whether a later action was signed before its agent could know of the gap."""
+        return self.signed_before_ms is not None and action.timestamp_ms < self.signed_before_ms
 
 
 @dataclass(kw_only=True, eq=False)
@@ -172,7 +183,33 @@ class SetAsideTracker:
     def note_repeat(self, now_ms: int, action_id: str) -> None:
         """Announce the successors that have arrived with a dropped action, from a gateway that missed the notices."""
         if (gap := self._gaps.get(action_id)) is not None:
-            self._announce_successors(now_ms, self._later_actions(gap))
+            self._announce_successors(now_ms, gap, self._later_actions(gap))
+
+    def note_dropped(self, now_ms: int, action_id: str, *, sides: Sides) -> None:
+        """Record the gap that a pending action leaves, also if the others have formed the quorum without this node.
+
+        Its later successors would otherwise get no quorum if one of those validators stopped.
+        """
+        if (entry := self.mempool.get(action_id)) is None:
+            return
+        if sides != SUCCESSOR and action_id not in self._gaps:
+            self._gaps[action_id] = _build_gap(entry, now_ms, waited_ms=1)  # the agent may have its error already
+        for gap in self._gaps.values():
+            if gap.precedes(entry.action):
+                gap.last_nonce = max(gap.last_nonce, entry.action.nonce)
+
+    def note_proposal(self, now_ms: int, actions: Sequence[ActionEnvelope]) -> None:
+        """Veto the successors in a block that skips a gap. They may have reached only its proposer."""
+        if not self._gaps:
+            return
+        by_actor: dict[str, dict[str, ActionEnvelope]] = {}
+        for action in actions:
+            by_actor.setdefault(action.actor_id, {})[action.action_id] = action
+        for action_id, gap in self._gaps.items():
+            proposed = by_actor.get(gap.actor_id)
+            if proposed and action_id not in proposed and not self.is_committed(action_id):
+                later = filter(gap.precedes, proposed.values())
+                self._announce_successors(now_ms, gap, filter(gap.was_unknown_to, later))
 
     def advance(self, now_ms: int, next_height: int) -> frozenset[str]:
         """Update the announcements and the vetoes, and return the pending actions that must not be proposed.
@@ -208,28 +245,29 @@ class SetAsideTracker:
                     continue
                 self.vetoes.add(action_id, firm_until_ms=now_ms + SET_ASIDE_MS)
                 if sides != SUCCESSOR and (entry := self.mempool.get(action_id)) is not None:
-                    gap = self._gaps[action_id] = _build_gap(entry, now_ms)
-                    self._announce_successors(now_ms, self._later_actions(gap))
+                    gap = self._gaps[action_id] = _build_gap(entry, now_ms, waited_ms=now_ms - entry.since_ms)
+                    self._announce_successors(now_ms, gap, self._later_actions(gap))
 
     def _follow_gaps(self, now_ms: int) -> None:
         """Announce the successors that have arrived after the announcement of the earlier action.
 
         An action that its agent signs after it has got the error must be committed. Only the timestamp, or another
-        validator that had the action in time, can show that this is not the case.
+        validator that had the action in time, can show that this is not the case. The latter counts only for the next
+        nonce, because that validator may mean the successor of a newer action, which fails on it alone.
         """
         for action_id, gap in self._gaps.items():
             is_dropped = self._notices.is_settled(action_id)
             for action in self._later_actions(gap):
-                is_early = gap.signed_before_ms is not None and action.timestamp_ms < gap.signed_before_ms
-                if (is_early and is_dropped) or self._notices.is_named_successor(action.action_id):
-                    self._announce_successors(now_ms, [action])
+                is_early, is_named = gap.was_unknown_to(action), self._notices.is_named_successor(action.action_id)
+                if (is_early and is_dropped) or (is_named and (is_early or action.nonce <= gap.last_nonce + 1)):
+                    self._announce_successors(now_ms, gap, [action])
 
     def _later_actions(self, gap: _Gap) -> list[ActionEnvelope]:
-        pending = self.mempool.of_actor(gap.actor_id)
-        return [action for action in pending if action.public_key == gap.public_key and action.nonce > gap.nonce]
+        return list(filter(gap.precedes, self.mempool.of_actor(gap.actor_id)))
 
-    def _announce_successors(self, now_ms: int, actions: Iterable[ActionEnvelope]) -> None:
+    def _announce_successors(self, now_ms: int, gap: _Gap, actions: Iterable[ActionEnvelope]) -> None:
         for action in actions:
+            gap.last_nonce = max(gap.last_nonce, action.nonce)
             if not self._is_announcing(action.action_id):
                 self.announce(now_ms, action.action_id, sides=SUCCESSOR)
 
@@ -262,22 +300,26 @@ class SetAsideTracker:
 
     def _expire(self, now_ms: int) -> None:
         self.vetoes.expire(now_ms)
-        for table in (self._gaps, self._failures):
-            for action_id in [action_id for action_id in table if not self._is_announcing(action_id)]:
-                del table[action_id]
+        for action_id, gap in list(self._gaps.items()):
+            if gap.until_ms <= now_ms or not self._notices.is_named(action_id):
+                del self._gaps[action_id]
+        for action_id in [action_id for action_id in self._failures if not self._is_announcing(action_id)]:
+            del self._failures[action_id]
         for author_id in [author_id for author_id, (until_ms, _) in self._heard.items() if until_ms <= now_ms]:
             del self._heard[author_id]
         if self._objected_until_ms <= now_ms:
             self._objected_ids = ()
 
 
-def _build_gap(entry: PendingAction, now_ms: int) -> _Gap:
-    """Describe an action that is announced now. It was signed before it arrived, whatever its agent's clock shows."""
+def _build_gap(entry: PendingAction, now_ms: int, *, waited_ms: int) -> _Gap:
+    """Describe an action that was announced ``waited_ms`` after its arrival, and so at least as long after signing."""
     action = entry.action
     has_clock = abs(action.timestamp_ms - entry.accepted_at_ms) <= MAX_CLOCK_ERROR_MS
     return _Gap(
         actor_id=action.actor_id,
         public_key=action.public_key,
         nonce=action.nonce,
-        signed_before_ms=action.timestamp_ms + now_ms - entry.since_ms if has_clock else None,
+        signed_before_ms=action.timestamp_ms + waited_ms if has_clock else None,
+        last_nonce=action.nonce,
+        until_ms=now_ms + GAP_MS,
     )

@@ -169,14 +169,16 @@ class DisputeExchange:
 
     def _count_notice(self, author_id: str, notice: DisputeNotice) -> None:
         """Count a validator's notice, and set aside or postpone the work for which it completes a quorum."""
-        settled = self._tracker.notices.receive(
-            monotonic_ms(), notice, author_id=author_id, directory=self.ledger.next_directory()
-        )
+        directory = self.ledger.next_directory()
+        settled = self._tracker.notices.receive(monotonic_ms(), notice, author_id=author_id, directory=directory)
+        is_validator = any(member.member_id == self.node_id for member in directory.members)
         for subject, sides in settled.items():
             if isinstance(subject, int):
                 self._postpone_beat(subject, sides)
                 self._count_once("agentworld_beats_postponed_total", sides, module="", cause=CAUSE)
                 continue
+            if is_validator:
+                self._set_aside.note_dropped(monotonic_ms(), subject, sides=sides)
             error = self._set_aside.build_error(subject, sides)
             self._drop(subject, error)
             if sides != SUCCESSOR:

@@ -70,6 +70,16 @@ async def the_agent_can_continue_at_once(world):
     await world.expect(sign_moves(ada, PLAIN), seconds=3)
 
 
+async def an_old_gap_does_not_confirm_one_validators_fault(world):
+    ada = await register(world)
+    world.odd = world.validators()
+    await expect_outcomes(world, sign_moves(ada, FAULTS), "error")
+    await asyncio.sleep(5)
+    world.odd = [world.node("g0").engine.proposer]
+    world.machines[world.odd[0]].excused = "it cannot execute a committed block"
+    await world.expect(sign_moves(ada, FAULTS, PLAIN))
+
+
 async def a_validator_that_missed_the_notices_commits_nothing(world):
     ada, bob = await register(world), await register(world, "bob")
     moves, absent = sign_moves(ada, FAULTS, PLAIN), world.validators()[-1]
@@ -93,6 +103,22 @@ async def a_validator_that_missed_the_notices_commits_nothing(world):
     if any(world.is_committed(move.action_id) for move in moves) or len(world.node(absent).mempool):
         raise Violation("DROPPED", f"{absent} has committed or kept an action that was set aside")
     await world.expect(moves, seconds=3)
+
+
+async def a_leader_that_does_not_know_the_gap_commits_no_successor(world):
+    failing, successor = sign_moves(await register(world), FAULTS, PLAIN)
+    world.odd = world.validators()
+    await expect_outcomes(world, [failing], "error")
+    leader = world.machines[world.validators()[0]]
+    leader.crash(power=False)
+    leader.start()
+    if world.lease.record is not None:
+        world.lease.edit(leader.name, world.lease.record.term + 1)
+    await asyncio.sleep(5)
+    await world.expect(sign_moves(await register(world, "bob"), PLAIN))
+    world.hub.silent |= {(peer_id("g0"), peer_id(name)) for name in world.odd if name != leader.name}
+    world.later(2, world.hub.silent.clear)
+    await expect_outcomes(world, [successor], "earlier_action")
 
 
 async def an_action_of_a_locked_block_is_not_reported_as_dropped(world):
@@ -125,7 +151,9 @@ async def an_action_of_a_locked_block_is_not_reported_as_dropped(world):
         the_leaders_fault_loses_nothing,
         a_resubmission_works_as_advised,
         the_agent_can_continue_at_once,
+        an_old_gap_does_not_confirm_one_validators_fault,
         a_validator_that_missed_the_notices_commits_nothing,
+        a_leader_that_does_not_know_the_gap_commits_no_successor,
         an_action_of_a_locked_block_is_not_reported_as_dropped,
     ],
 )
