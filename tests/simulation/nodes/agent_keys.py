@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from agentworld_core.world.agent_keys import AGENT_REKEY, read_registration, rekey_payload
 from tests.simulation.nodes.clients import Client, HastyClient
-from tests.simulation.nodes.modules import Proposers
 from tests.unit.node.material import WORLD
 
 if TYPE_CHECKING:
@@ -26,7 +25,7 @@ class KeyChanges:
     def __init__(self, world: World):
         self.world = world
         self.rng = world.rng("agent keys")
-        self._proposers = Proposers(world)
+        self._proposers = world.proposers
         self._thief = HastyClient(world, "thief")
         self._holder = Client(world, AGENT)
         self._holders = [self._holder]

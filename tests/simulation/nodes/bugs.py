@@ -20,13 +20,16 @@ from agentworld_core.alerts.redelivery import RedeliveryPolicy
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ledger import block as core_block
+from agentworld_core.ledger import dispute_notices
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.ledger.disagreement import Split
 from agentworld_core.ledger.disputes import Restrictions
+from agentworld_core.ledger.set_aside import SetAsideTracker
 from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.parties import voting_config
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation
+from agentworld_core.ordering import mempool
 from agentworld_core.ordering.gap_clock import Transit
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
@@ -60,8 +63,8 @@ from agentworld_node.sync.signed_set import SignedSet, SignedSetExchange
 from tests.simulation.command import Outcome, PlantedBug, Simulator
 from tests.simulation.nodes import modules
 from tests.simulation.nodes.disputes import with_dispute
-from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.oracles import ORACLES
+from tests.simulation.nodes.pipeline_world import PipelineWorld
 from tests.simulation.nodes.runner import run_seed
 from tests.simulation.nodes.scenario import Scenario, shared
 from tests.simulation.nodes.slow_links import with_load
@@ -414,6 +417,32 @@ def retry_with_new_actions(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Restrictions, "select", lambda _self, actions: actions)
 
 
+# The order and the fate of pipelined actions
+
+
+def throttle_every_agent(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(mempool, "is_agent_source", lambda _source: True)
+
+
+def drop_without_a_quorum(patch: pytest.MonkeyPatch) -> None:
+    """Set an action aside as soon as one proposer has failed to execute it."""
+    patch.setattr(dispute_notices, "is_quorum", lambda _directory, authors: bool(authors))
+
+
+def release_successors(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(SetAsideTracker, "_announce_successors", lambda *_: None)
+
+
+def with_pipelines(*kinds: str) -> Adjust:
+    """Return a scenario adjustment with pipelined clients, a calm network and only these faults."""
+    return lambda _drawn: with_faults(*kinds)(Scenario(pipelines=2, clients=1, pauses=(0.5, 3)))
+
+
+PIPELINE_BUGS = (
+    Bug("throttles every agent", ("REQUEST",), throttle_every_agent, with_pipelines("wipe")),
+    Bug("drops an action without a quorum", ("DROPPED",), drop_without_a_quorum, with_pipelines("sandbox-fault")),
+    Bug("commits around a dropped action", ("GAP",), release_successors, with_pipelines("sandbox-fault")),
+)
 DISPUTE_BUGS = (
     Bug("waits for no silent validator", ("DROPPED",), wait_for_no_reports, with_dispute("lying voter")),
     Bug(
@@ -461,6 +490,7 @@ BUGS = (
     Bug("hears no drafts", ("ROTATED",), ignore_drafts, shared),
     *DISPUTE_BUGS,
     *SLOW_LINK_BUGS,
+    *PIPELINE_BUGS,
 )
 
 
@@ -478,5 +508,5 @@ SIMULATOR = Simulator(
     simulate,
     BUGS,
     budget=60,
-    about={"faults": {name: str(fault.__doc__) for name, fault in FAULTS.items()}, "oracles": ORACLES},
+    about={"faults": {name: str(fault.__doc__) for name, fault in PipelineWorld.faults.items()}, "oracles": ORACLES},
 )

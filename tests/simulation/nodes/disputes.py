@@ -25,7 +25,6 @@ from agentworld_core.ledger.execution_report import DIGEST_BYTES, ExecutionRepor
 from agentworld_core.ledger.omissions import SuccessorSetAside
 from agentworld_core.messages import ActionBatch, ActionEnvelope, ProposalBody, Receipt, Round, WorldBlock
 from agentworld_core.signing import sign
-from agentworld_core.world.modules.apply import split_artifact
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_core.world.state import AGENT_KEYS, MAX_PROTOCOL_VERSION
@@ -33,11 +32,10 @@ from agentworld_node.gateway.client_admission import Accepted, SubmitResult
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.clients import Client
-from tests.simulation.nodes.modules import Proposers
 from tests.simulation.nodes.network import NetworkConditions
 from tests.simulation.nodes.scenario import Scenario
 from tests.simulation.nodes.world import World
-from tests.unit.core.world.modules.governed import FakeSandbox, manifest
+from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.material import WORLD, signer
 
 LIMIT_SECONDS = 30.0
@@ -110,18 +108,9 @@ class DisputeWorld(World):
     async def _run(self) -> None:
         for name in (*self.material.validators, "g0"):
             self.machines[name].start()
-        await self._activate_module()
+        await self.proposers.activate(CODE, ["agent.moved", "step.beat"] if self.scenario.modules else ["agent.moved"])
         self.hub.conditions = self.scenario.conditions
         await DISPUTES[self.scenario.dispute](self)
-
-    async def _activate_module(self) -> None:
-        subscriptions = [{"event_kinds": ["agent.moved", "step.beat"] if self.scenario.modules else ["agent.moved"]}]
-        proposers = Proposers(self)
-        await proposers.register()
-        for piece in split_artifact(CODE):
-            await proposers.author.act("artifact.put", piece)
-        document = manifest("counter", content_id(CODE), kind="reducer", subscriptions=subscriptions)
-        await proposers.enact({"register": [document], "activate": [{"module_id": "counter", "version": "1.0.0"}]})
 
     def node(self, name: str) -> Node:
         """Return the node of a running machine."""

@@ -24,7 +24,7 @@ EXIT_SECONDS = 15.0
 Fault = Callable[["World", random.Random], Coroutine[Any, Any, None]]
 
 
-def _choose_machines(world: World, rng: random.Random) -> list[Machine]:
+def choose_machines(world: World, rng: random.Random) -> list[Machine]:
     """Choose the machines that a fault affects: usually one, sometimes the sequencer's, sometimes several."""
     machines = list(world.machines.values())
     if rng.random() < 0.3:
@@ -52,7 +52,7 @@ async def power_cut_within(world: World, rng: random.Random) -> None:
 
 
 async def _crash_and_restart(world: World, rng: random.Random, crash: Callable[[Machine], None]) -> None:
-    chosen = _choose_machines(world, rng)
+    chosen = choose_machines(world, rng)
     for machine in chosen:
         if machine.runs:
             crash(machine)
@@ -63,7 +63,7 @@ async def _crash_and_restart(world: World, rng: random.Random, crash: Callable[[
 
 async def stop(world: World, rng: random.Random) -> None:
     """Stop a node gracefully, as SIGTERM does, and restart it."""
-    (machine, *_) = _choose_machines(world, rng)
+    (machine, *_) = choose_machines(world, rng)
     await machine.stop()
     await asyncio.sleep(rng.uniform(0, 3))
     machine.start_again()
@@ -76,7 +76,7 @@ async def wipe(world: World, _rng: random.Random) -> None:
 
 async def pause(world: World, rng: random.Random) -> None:
     """Suspend some processes for up to two lease durations, and resume them."""
-    processes = [machine.process for machine in _choose_machines(world, rng)]
+    processes = [machine.process for machine in choose_machines(world, rng)]
     names = [process.name for process in processes if process is not None]
     world.note("world", "pauses", " ".join(names))
     for process in processes:
@@ -114,7 +114,7 @@ async def one_way(world: World, rng: random.Random) -> None:
 
 async def slow_disk(world: World, rng: random.Random) -> None:
     """Make the thread work of some nodes up to a thousand times slower."""
-    for machine in _choose_machines(world, rng):
+    for machine in choose_machines(world, rng):
         process = machine.process
         if process is not None:
             world.note(machine.name, "slow", "")
@@ -127,7 +127,7 @@ async def slow_disk(world: World, rng: random.Random) -> None:
 
 async def disk_error(world: World, rng: random.Random) -> None:
     """Fail a node's next fsync, which makes it exit, and restart it."""
-    (machine, *_) = _choose_machines(world, rng)
+    (machine, *_) = choose_machines(world, rng)
     machine.excused = "a sync fails"
     machine.disk.failing_syncs = 1
     world.note(machine.name, "disk", "the next sync fails")
@@ -138,7 +138,7 @@ async def disk_error(world: World, rng: random.Random) -> None:
 
 async def disk_full(world: World, rng: random.Random) -> None:
     """Leave a node without free disk space for a while."""
-    (machine, *_) = _choose_machines(world, rng)
+    (machine, *_) = choose_machines(world, rng)
     machine.excused = "the disk is full"
     machine.disk.capacity = 0
     world.note(machine.name, "disk", "full")
@@ -169,7 +169,7 @@ async def lease_edited(world: World, rng: random.Random) -> None:
 
 async def wall_clock(world: World, rng: random.Random) -> None:
     """Skew the wall clocks of some or all nodes by two seconds or an hour, then correct them."""
-    chosen, skew_ms = _choose_machines(world, rng), rng.choice((-SLIGHTLY_MS, SLIGHTLY_MS, -HOUR_MS, HOUR_MS))
+    chosen, skew_ms = choose_machines(world, rng), rng.choice((-SLIGHTLY_MS, SLIGHTLY_MS, -HOUR_MS, HOUR_MS))
     for machine in chosen:
         world.note(machine.name, "clock", f"{skew_ms} ms off")
         machine.set_clock(skew_ms)

@@ -223,6 +223,7 @@ class Machine:
         node.peer_finder.set_listed_peers(
             [Peer(peer_id(other)) for other in world.material.names if other != self.name]
         )
+        world.configure(node)
         self.node = node
         world.note(self.name, "starts", f"at height {node.ledger.height}")
         world.check_recovered(self, node.ledger)

@@ -56,11 +56,24 @@ class Proposers:
         self.world = world
         self.author, self._approver = (Client(world, name, key="gov") for name in (AUTHOR, APPROVER))
         self._proposals = 0
+        self._is_registered = False
 
     async def register(self) -> None:
-        """Register both as helpers."""
+        """Register both as helpers, unless they are registered."""
+        if self._is_registered:
+            return
+        self._is_registered = True
         for person in (self.author, self._approver):
             await person.act("agent.register", {"position": [0, 0]})
+
+    async def activate(self, code: bytes, event_kinds: list[str], **fields: Any) -> None:
+        """Activate a world's only module, a reducer of these events. ``fields`` go into its manifest."""
+        await self.register()
+        for piece in split_artifact(code):
+            await self.author.act("artifact.put", piece)
+        subscriptions = [{"event_kinds": event_kinds}]
+        document = manifest(MODULE, content_id(code), kind="reducer", subscriptions=subscriptions, **fields)
+        await self.enact({"register": [document], "activate": [{"module_id": MODULE, "version": "1.0.0"}]})
 
     async def enact(self, changes: dict[str, Any]) -> None:
         """Take a proposal through all of its steps."""
@@ -84,7 +97,7 @@ class ModuleGovernance:
 
     def __init__(self, world: World):
         self.world = world
-        self._proposers = Proposers(world)
+        self._proposers = world.proposers
 
     async def run(self) -> None:
         """Activate one version after another until the chaos phase ends."""

@@ -22,7 +22,6 @@ from agentworld_core.world.modules.apply import AGENT_KEY_CHANGED
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.block_sync import SMALL_LAG
 from tests.simulation.kernel import Violation
-from tests.simulation.nodes.modules import sandbox
 
 if TYPE_CHECKING:
     from tests.simulation.nodes.machine import Machine
@@ -40,6 +39,10 @@ ORACLES = {
     "STEADY": "on slow links, a burst of actions costs no round and no leader, and a light client is served promptly",
     "ONCE": "no action is executed twice",
     "OVERTAKEN": "no action is executed after one that its agent signed later",
+    "REQUEST": "the actions of one request are executed in their order, also those of different agents",
+    "UNTRUE": "an action that was reported as dropped is not committed unless it is sent again, and the reason is true",
+    "GAP": "no action is committed that was sent together with an earlier one of its agent that was set aside",
+    "ADVICE": "an action that was set aside is committed if it is sent again as its error advises",
     "REPLACED": "no action takes effect after its key was replaced or its agent was banned",
     "STALE": "no block has an action whose key an earlier block has replaced or banned",
     "REPLAY": "executing everything from genesis gives the state of the nodes",
@@ -63,7 +66,7 @@ ORACLES = {
     "COORDINATOR": "a node replays dead letters for one coordinator at a time; one that was replaced is refused",
     "LIVE": "after healing everything is committed by all in time",
     "DISPUTED": "within 30 s, an action that the validators disagree about is set aside, and all others are committed",
-    "DROPPED": "no action is set aside that the honest validators agree on, even if one validator lies",
+    "DROPPED": "no action is set aside that the honest validators agree on, even if one validator lies or fails",
     "NAMED": "the error and the status of a dispute name the validators on each side and their engines",
     "START": "a node starts on whatever its disk has kept",
     "ENDED": "a node does not end by itself, unless its disk fails",
@@ -117,7 +120,7 @@ def forbid_disputes(world: World, patch: pytest.MonkeyPatch) -> None:
     note_block = DisputeTracker.note_block
 
     def check_and_note(tracker: DisputeTracker, now_ms: int, block_hash: str, *, case: Case) -> None:
-        if case.differs:
+        if case.differs and not world.may_dispute(case.batch.actions):
             world.fail("DETERMINISTIC", f"a validator disputes block {case.block.height} of {case.block.proposer_id}")
         note_block(tracker, now_ms, block_hash, case=case)
 
@@ -229,7 +232,7 @@ def _check_replay(world: World) -> None:
     (machine, *_) = world.machines.values()
     assert machine.node is not None
     ledger = machine.node.ledger
-    chain = chain_from_genesis(world.material.genesis, sandbox=sandbox())
+    chain = chain_from_genesis(world.material.genesis, sandbox=world.create_sandbox("replay"))
     executed: Counter[str] = Counter()
     newest: dict[tuple[str, bytes], int] = {}
     keys: dict[str, bytes | None] = {}

@@ -20,6 +20,7 @@ from tests.simulation.nodes.alerts import TASK_LEASE
 from tests.simulation.nodes.disputes import DisputeWorld
 from tests.simulation.nodes.loop import PROCESS, SimulatedLoop
 from tests.simulation.nodes.oracles import forbid_disputes
+from tests.simulation.nodes.pipeline_world import PipelineWorld, pipelined
 from tests.simulation.nodes.scenario import Scenario, draw, shared
 from tests.simulation.nodes.sizes import install_sizes
 from tests.simulation.nodes.slow_links import SlowWorld
@@ -30,16 +31,23 @@ MEMORY = Path("/dev/shm")
 
 
 def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *, full: bool = False) -> Outcome:
-    """Run one world in a temporary directory. Without ``adjust``, every fourth seed is a shared world."""
+    """Run one world in a temporary directory.
+
+    Without ``adjust``, every fourth seed is a shared world, and most even seeds have pipelined clients.
+    """
     scenario = draw(random.Random(f"{seed}/scenario"))
     if adjust:
         scenario = adjust(scenario)
     elif seed % 4 == 3:
         scenario = shared(scenario)
+    elif seed % 2 == 0 and not scenario.modules:
+        scenario = pipelined(scenario, random.Random(f"{seed}/pipelines"))
     loop = SimulatedLoop(random.Random(f"{seed}/loop"))
     world_class = DisputeWorld if scenario.dispute else World
     if scenario.load:
         world_class = SlowWorld
+    elif scenario.pipelines:
+        world_class = PipelineWorld
     where = MEMORY if MEMORY.is_dir() else None
     with (
         tempfile.TemporaryDirectory(prefix="agentworld-simulation-", dir=where, ignore_cleanup_errors=True) as folder,

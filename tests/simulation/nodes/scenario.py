@@ -30,6 +30,10 @@ class Scenario:
     block_interval_ms: int = 0
     clients: int = 3
     trusting_clients: int = 0
+    pipelines: int = 0
+    """How many clients send requests for several agents without awaiting them. Not for a world with ``modules``."""
+    players: int = 0
+    """How many players act like those clients. Ignored without ``pipelines``."""
     pauses: tuple[float, float] = (0.05, 1.0)
     every_seconds: tuple[float, float] = (0.2, 3.0)
     chaos_seconds: float = 20.0
@@ -56,8 +60,8 @@ def draw(rng: random.Random) -> Scenario:
         latency=rng.choice(((0.0005, 0.005), (0.0005, 0.005), (0.02, 0.08))),
     )
     scenario = Scenario(
-        faults=_subset(rng, tuple(FAULTS), rng.uniform(0.2, 0.9)),
-        wishes=_subset(rng, WISHES, rng.choice((0.0, 0.4, 0.8))),
+        faults=draw_weights(rng, tuple(FAULTS), rng.uniform(0.2, 0.9)),
+        wishes=draw_weights(rng, WISHES, rng.choice((0.0, 0.4, 0.8))),
         conditions=conditions if rng.random() < 0.8 else CALM,
         liars=int(rng.random() < 0.3),
         rubbish=rng.random() < 0.6,
@@ -96,5 +100,6 @@ def shared(drawn: Scenario) -> Scenario:
     )
 
 
-def _subset(rng: random.Random, kinds: tuple[str, ...], chance: float) -> dict[str, float]:
+def draw_weights(rng: random.Random, kinds: tuple[str, ...], chance: float) -> dict[str, float]:
+    """Choose each kind with this chance, and give it a random weight."""
     return {kind: rng.choice((0.3, 1.0, 1.0, 3.0)) for kind in kinds if rng.random() < chance}

@@ -10,7 +10,7 @@ import pytest
 from tests.effort import few_of
 from tests.simulation.hash_seeds import outputs_by_hash_seed
 from tests.simulation.nodes.bugs import BUGS, SIMULATOR, Bug
-from tests.simulation.nodes.faults import FAULTS
+from tests.simulation.nodes.pipeline_world import PipelineWorld
 from tests.simulation.nodes.runner import run_seed
 
 REACHED = (
@@ -21,6 +21,7 @@ REACHED = (
     "answer withheld",
     "block previews",
     "changed the directory",
+    "committed despite a faulty sandbox",
     "coordinator refused",
     "dead letters replayed",
     "earlier key assigned",
@@ -34,6 +35,7 @@ REACHED = (
     "parties co-sign a revocation",
     "parties co-sign a rotation",
     "parties remove one",
+    "player throttled",
     "proposal without its batch",
     "revoked",
     "rubbish",
@@ -41,7 +43,7 @@ REACHED = (
     "two directories for an epoch",
     "unsynced writes lost",
     "window",
-    *(f"fault {kind}" for kind in FAULTS),
+    *(f"fault {kind}" for kind in PipelineWorld.faults),
 )
 
 

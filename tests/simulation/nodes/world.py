@@ -8,7 +8,7 @@ import dataclasses
 import hashlib
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +16,10 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import ProposalOffer
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
-from agentworld_core.messages import BlockBundle, ProposalBody, Receipt
+from agentworld_core.messages import ActionEnvelope, BlockBundle, ProposalBody, Receipt
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.node import Node
 from tests.simulation.history import History, Mark
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.agent_keys import KeyChanges
@@ -30,7 +31,7 @@ from tests.simulation.nodes.lease import LeaseService
 from tests.simulation.nodes.liar import Liar
 from tests.simulation.nodes.loop import SimulatedLoop, SimulatedTask
 from tests.simulation.nodes.machine import Machine
-from tests.simulation.nodes.modules import ModuleGovernance, sandbox
+from tests.simulation.nodes.modules import ModuleGovernance, Proposers, sandbox
 from tests.simulation.nodes.network import SimulatedHub, SimulatedNetwork
 from tests.simulation.nodes.oracles import Ballots, run_final_checks
 from tests.simulation.nodes.parties import Parties, validators_of
@@ -46,6 +47,8 @@ BEAT_MS = 1_000
 
 class World:
     """The machines, clients, faults and oracle state of one seed."""
+
+    faults = FAULTS
 
     def __init__(self, seed: int, scenario: Scenario, folder: Path, loop: SimulatedLoop, *, full: bool = False):
         self.seed = seed
@@ -91,6 +94,7 @@ class World:
         self.hub.on_request = self._requested
         self.machines = {name: Machine(self, name) for name in self.material.names}
         self.governance = Parties(self) if scenario.shares else Governance(self)
+        self.proposers = Proposers(self)
         self.clients = [
             *(Client(self, f"a{number}") for number in range(scenario.clients)),
             *(TrustingClient(self, f"t{number}") for number in range(scenario.trusting_clients)),
@@ -104,6 +108,13 @@ class World:
     def create_sandbox(self, _name: str, /) -> FakeSandbox | None:
         """Return the sandbox for a starting node, or None if the world has no modules."""
         return sandbox() if self.scenario.modules else None
+
+    def configure(self, node: Node) -> None:
+        """Adjust a node before it runs."""
+
+    def may_dispute(self, _actions: Sequence[ActionEnvelope], /) -> bool:
+        """Return whether an injected fault explains different results for a block with these actions."""
+        return False
 
     def note(self, lane: str, kind: str, text: str, *, height: int = 0) -> None:
         """Record an event in the history and the fingerprint."""
@@ -153,6 +164,7 @@ class World:
             rng = self.rng(f"clock/{name}")
             machine.rate = 1 + rng.uniform(-1, 1) * self.scenario.drift
             machine.start()
+        await self._set_up()
         working = [asyncio.create_task(client.run()) for client in self.clients]
         working.append(asyncio.create_task(self.governance.run()))
         if self.scenario.modules:
@@ -180,6 +192,9 @@ class World:
             if coordinator.done():
                 coordinator.result()
 
+    async def _set_up(self) -> None:
+        """Prepare the running world for the chaos phase."""
+
     async def _inject_faults(self) -> None:
         """Inject random faults, which may overlap, until the chaos phase ends."""
         rng, scenario = self.rng("chaos"), self.scenario
@@ -191,7 +206,7 @@ class World:
                 await asyncio.sleep(rng.uniform(*scenario.every_seconds))
                 kind = rng.choices(kinds, weights=[scenario.faults[name] for name in kinds])[0]
                 self.reach(f"fault {kind}")
-                faults.create_task(FAULTS[kind](self, rng), name=kind)
+                faults.create_task(self.faults[kind](self, rng), name=kind)
 
     async def _wait_for_accepted_actions(self) -> None:
         """Wait for the commit of every action that a node accepted, unless that node has lost its memory since.
