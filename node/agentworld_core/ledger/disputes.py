@@ -291,6 +291,10 @@ class DisputeTracker:
                 else:
                     self.notices.announce(now_ms, subject, sides=case.sides_of(split))
 
+    def own_failed_cases(self) -> list[Case]:
+        """Return the recent blocks of this validator that have got no quorum, also at heights that are decided."""
+        return [case for case in self._cases.values() if case.has_failed and case.block.proposer_id == self._own_id]
+
     def cases_at(self, height: int) -> list[Case]:
         """Return the blocks of a height that this validator has built or executed, except a committed one."""
         return [case for case in self._cases.values() if case.block.height == height]

@@ -221,7 +221,7 @@ class SetAsideTracker:
         self._expire(now_ms)
         self._follow_gaps(now_ms)
         self._announce_decided(now_ms, next_height)
-        self._adopt_vetoes(now_ms, next_height)
+        self._adopt_vetoes(now_ms)
         self.vetoes.note_resent(now_ms, [action_id for action_id in self._vetoed_pending() if self.is_own(action_id)])
         self.mempool.remove([key for key in self._vetoed_pending() if self.vetoes.is_abandoned(now_ms, key)])
         self._held_ids = frozenset(self._vetoed_pending())
@@ -286,17 +286,17 @@ class SetAsideTracker:
         """Return whether a block of this height has a vetoed action."""
         return any(self.find_vetoed(case.batch.actions) for case in self.disputes.cases_at(height))
 
-    def _adopt_vetoes(self, now_ms: int, next_height: int) -> None:
+    def _adopt_vetoes(self, now_ms: int) -> None:
         """Veto the actions for which another validator has refused a block of this one.
 
-        The round must have failed, so a liar alone achieves nothing.
+        The round must have failed, so a liar alone achieves nothing. The next proposer may have decided the height
+        before the notice arrives.
         """
         objected = {action_id for _, notice in self._heard.values() for action_id in notice.vetoed_ids}
-        for case in self.disputes.cases_at(next_height) if objected else ():
-            if case.has_failed and case.block.proposer_id == self.own_id:
-                for action in case.batch.actions:
-                    if action.action_id in objected:
-                        self.vetoes.add(action.action_id, firm_until_ms=now_ms + NOTICE_VALID_MS)
+        for case in self.disputes.own_failed_cases() if objected else ():
+            for action in case.batch.actions:
+                if action.action_id in objected and action.action_id in self.mempool:
+                    self.vetoes.add(action.action_id, firm_until_ms=now_ms + NOTICE_VALID_MS)
 
     def _expire(self, now_ms: int) -> None:
         self.vetoes.expire(now_ms)
