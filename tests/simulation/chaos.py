@@ -6,9 +6,10 @@ of the others.
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING
 
-from agentworld_core.consensus.events import PersistVote
+from agentworld_core.consensus.events import LinksObserved, PersistVote
 from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.membership.directory import CRASH, DirectoryChanges
 from agentworld_core.messages import Directory
@@ -60,6 +61,9 @@ class Chaos:
         for node in world.nodes:
             node.paused_until = 0
             node.disk.slow_until = 0
+            node.misjudges_until = 0
+            if node.up and node.wrongly_rejected_height > node.chain.height:
+                node.crash()  # a verdict is final, so the node counts as faulty until it restarts
             node.boot_if_down()
 
     # The network
@@ -148,6 +152,38 @@ class Chaos:
         node = self.rng.choice(self.world.nodes)
         node.disk.slow_until = self.kernel.now + self.rng.choice((2000, 6000))
         self.kernel.note(node.end, "disk slow", f"until {node.disk.slow_until}")
+
+    # Misjudgements
+
+    def _some_nodes(self) -> list[SimNode]:
+        return self.rng.sample(self.world.nodes, self.rng.randint(1, len(self.world.nodes)))
+
+    def _misjudge(self, kind: str) -> None:
+        for node in self._some_nodes():
+            node.misjudgement, node.misjudges_until = kind, self.kernel.now + self.rng.choice((300, 1500, 5000))
+
+    def _veto(self) -> None:
+        self._misjudge("veto")
+
+    def _late_verdict(self) -> None:
+        self._misjudge("late-verdict")
+
+    def _no_verdict(self) -> None:
+        self._misjudge("no-verdict")
+
+    def _wrong_rejection(self) -> None:
+        self._misjudge("wrong-rejection")
+
+    def _wrong_links(self) -> None:
+        """Report links that have nothing to do with the network. Healing does not correct them."""
+        names = [item.member_id for item in self._newest().members]
+        for node in self._some_nodes():
+            absent = [name for name in names if self.rng.random() < 0.5]
+            round_trips_ms = {name: self.rng.choice((0, 50, 400)) for name in names}
+            if node.up:
+                self.kernel.note(node.end, "told", f"of the absence of {absent}, and round trips {round_trips_ms}")
+                links = LinksObserved(absent=frozenset(absent), round_trips_ms=round_trips_ms)
+                node.later(0, functools.partial(node.step, links))
 
     # Lost disks, within the assumptions of "Vote recovery" in docs/reference/consensus-protocol.md
 

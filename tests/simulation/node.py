@@ -36,6 +36,7 @@ from agentworld_core.consensus.events import (
     Timeouts,
     TimerFired,
     ValidateProposal,
+    ValidationPostponed,
     VoteDurable,
     VoteReceived,
     VoteRecord,
@@ -121,6 +122,8 @@ class SimNode:
         self.up = False
         self.life = 0
         self.paused_until = 0
+        self.misjudgement = ""
+        self.misjudges_until = 0
         world.net.attach(end, self.receive)
 
     # Lifecycle
@@ -131,6 +134,7 @@ class SimNode:
         self.life += 1
         self.timers: dict[str, int] = {}
         self.timer_number = 0
+        self.wrongly_rejected_height = 0
         self.committing = False
         self.wanted_directory: Directory | None = None
         self.successor: str | None = None
@@ -378,7 +382,26 @@ class SimNode:
         if wrong:
             self.kernel.reach("wrong block: " + wrong.split(":")[0])
             self.kernel.note(self.end, "rejects", f"{body.proposal.block_hash[:8]}: {wrong}")
-        self.step(ProposalValidated(body.proposal.height, body.proposal.block_hash, not wrong))
+        if not wrong and self.kernel.now < self.misjudges_until:
+            self.misjudge(body)
+        else:
+            self.step(ProposalValidated(body.proposal.height, body.proposal.block_hash, not wrong))
+
+    def misjudge(self, body: ProposalBody) -> None:
+        """Withhold the approval of a valid block."""
+        height, block_hash = body.proposal.height, body.proposal.block_hash
+        self.kernel.note(self.end, "misjudges", f"{block_hash[:8]}: {self.misjudgement}")
+        match self.misjudgement:
+            case "veto":
+                self.step(ProposalValidated(height, block_hash, valid=True, is_vetoed=True))
+            case "late-verdict":
+                self.step(ValidationPostponed(height, block_hash, has_ended=False))
+                self.later(1000, functools.partial(self.validate, body))
+            case "no-verdict":
+                self.step(ValidationPostponed(height, block_hash, has_ended=True))
+            case "wrong-rejection":
+                self.wrongly_rejected_height = height
+                self.step(ProposalValidated(height, block_hash, valid=False))
 
     def add_to_pool(self, action: ActionEnvelope) -> None:
         """Add a client's action to the mempool, unless it is already applied or the mempool is full."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_core.membership.directory import BYZANTINE
-from tests.simulation.scenario import AMONG_LIARS_MS, CALM, RECOVERY_MS, NetworkConditions, Scenario
+from tests.simulation.scenario import AMONG_LIARS_MS, CALM, MISJUDGEMENTS, RECOVERY_MS, NetworkConditions, Scenario
 from tests.simulation.world import Adjust
 
 
@@ -111,6 +111,12 @@ def unreliable_lease(scenario: Scenario) -> Scenario:
 def taking_turns_with_a_liar(scenario: Scenario) -> Scenario:
     """Use four validators that propose in rotation, one of which proposes invalid blocks."""
     return four_and_a_liar("invalid-blocks")(scenario).with_(leaseless=True)
+
+
+def taking_turns_with_misjudgements(scenario: Scenario) -> Scenario:
+    """Keep the drawn members and liars, let them propose in rotation, and make them give up rounds wrongly."""
+    faults = dict.fromkeys((*MISJUDGEMENTS, "crash", "isolate"), 1.0)
+    return scenario.with_(faults=faults, every_ms=(100, 1500), leaseless=True)
 
 
 def changing_membership(scenario: Scenario) -> Scenario:

@@ -32,11 +32,19 @@ FAULTS = {
     "membership": "validators are added, removed, given new weights, given new keys, one change at a time",
     "lost-disk": "a validator returns with its keys and an empty disk",
     "stale-disk": "a validator returns with an earlier copy of its disk",
+    "veto": "some validators veto every block for a while",
+    "late-verdict": "some validators postpone their verdicts, as for a block from the future",
+    "no-verdict": "some validators end their validations without a verdict",
+    "wrong-rejection": "some validators take valid blocks for invalid",
+    "wrong-links": "some validators are told of arbitrary absences and round trips",
 }
 """The faults that can be injected during the chaos phase, with their descriptions for ``--help``."""
 
 DISK_LOSSES = ("lost-disk", "stale-disk")
 """A lost disk counts as a faulty validator, so only worlds without malicious validators draw these faults."""
+
+MISJUDGEMENTS = ("veto", "late-verdict", "no-verdict", "wrong-rejection", "wrong-links")
+"""The faults that make honest validators give up rounds that could have succeeded."""
 
 LIES = {
     "double-votes": "votes for anything, differently to each, in this round and later ones",
@@ -152,7 +160,7 @@ def draw(rng: random.Random) -> Scenario:
         for name in reversed(members):
             if sum(members[other] for other in (*faulty, name)) <= plain.spare and rng.random() < 0.8:
                 faulty = (*faulty, name)
-    possible = [kind for kind in FAULTS if kind not in DISK_LOSSES and (kind != "revoke" or faulty)]
+    possible = [kind for kind in FAULTS if kind not in DISK_LOSSES + MISJUDGEMENTS and (kind != "revoke" or faulty)]
     enabled = rng.random()
     faults = _subset(rng, possible, enabled)
     lies = _subset(rng, list(LIES), 0.5) if faulty and rng.random() < 0.6 else {}
@@ -169,7 +177,10 @@ def draw(rng: random.Random) -> Scenario:
         pauses_between_actions=rng.choice(((50, 400, 3000), (50, 400, 3000), (10, 30), (2000,))),
         beat_ms=rng.choice((0, 0, 500)),
     )
-    return drawn if faulty else drawn.with_(faults=faults | _subset(rng, list(DISK_LOSSES), 0.4))
+    disk_losses = {} if faulty else _subset(rng, list(DISK_LOSSES), 0.4)
+    # A wrong rejection is healed by a restart, which could erase the only copy of a lost vote.
+    misjudgements = [kind for kind in MISJUDGEMENTS if kind != "wrong-rejection" or not disk_losses]
+    return drawn.with_(faults=faults | disk_losses | _subset(rng, misjudgements, enabled / 2))
 
 
 def _subset(rng: random.Random, kinds: list[str], chance: float) -> dict[str, float]:

@@ -14,6 +14,7 @@ from tests.simulation.presets import (
     four_in_a_disaster,
     losing_disks,
     taking_turns_with_a_liar,
+    taking_turns_with_misjudgements,
 )
 from tests.simulation.runner import SIMULATOR, run_seed
 from tests.simulation.scenario import FAULTS, LIES, Scenario
@@ -60,6 +61,12 @@ def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_
 
 
 @pytest.mark.slow
+def test_rounds_that_are_given_up_wrongly_cost_only_time(sim_seed: int) -> None:
+    run = run_seed(sim_seed, Setup(adjust=taking_turns_with_misjudgements))
+    assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
+
+
+@pytest.mark.slow
 def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
     """Set order and object ids differ between processes, and must not affect a run."""
     code = (
@@ -84,6 +91,7 @@ KINDS = (
     four_and_a_revoked_twin,
     let_validators_change,
     taking_turns_with_a_liar,
+    taking_turns_with_misjudgements,
     losing_disks(3),
     losing_disks(4),
 )
