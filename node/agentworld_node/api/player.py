@@ -188,7 +188,7 @@ async def _wait_for_block(request: web.Request, height: int, *, deadline: float)
         stalled: asyncio.Future[bool] = asyncio.Future()
         with reads.limits.stream(request, of_agent=True), request.app[STALLS].interrupting(stalled.cancel):
             committed = asyncio.create_task(node.ledger.wait_height(height, seconds=deadline - now()))
-            stopping = asyncio.create_task(node.stopping.wait())
+            stopping: asyncio.Task[bool] = asyncio.create_task(node.stopping.wait())
             try:
                 async with connection_of(request).while_connected():
                     await asyncio.wait((committed, stopping, stalled), return_when=asyncio.FIRST_COMPLETED)
