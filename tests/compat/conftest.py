@@ -23,7 +23,9 @@ RELEASE_3 = Path(__file__).parent / "release-3"
 """The files of commit 2b9dc5dc, version 0.2.0, which added protocol version 4, WorldModules and tokens."""
 RELEASE_4 = Path(__file__).parent / "release-4"
 """The files of commit 83aa0d45, version 0.3.0, which added protocol version 5, AgentKeys and tickets."""
-RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4)
+RELEASE_5 = Path(__file__).parent / "release-5"
+"""The files of commit d09390d0, version 0.4.0, which added protocol version 6, bucket segments and studies."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5)
 
 
 @dataclass(frozen=True)
@@ -69,11 +71,11 @@ def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[R
 
 
 @contextlib.contextmanager
-def started(folder: Path) -> Iterator[str]:
+def started(folder: Path, *options: str | Path) -> Iterator[str]:
     """Run the world in a world directory until the context exits, and yield the URL of its gateway."""
     command = [sys.executable, "-m", "agentworld_node"]
     try:
-        subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach"], check=True, timeout=300)
+        subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach", *options], check=True, timeout=300)
         yield json.loads((folder / "supervisor.json").read_text())["gateway"]
     finally:
         subprocess.run([*command, "down", "--data", folder], check=True, timeout=300)

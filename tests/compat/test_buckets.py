@@ -14,22 +14,24 @@ import pytest
 
 from agentworld_node.supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4
+from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify
 
+SEGMENTS = "**/segments/**/*.gz"
 head_of = itemgetter("genesis_hash", "height", "block_hash", "state_root")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "recording",
-    [*(pytest.param(older, marks=pytest.mark.long) for older in (RELEASE_2, RELEASE_3)), RELEASE_4],
+    [*(pytest.param(older, marks=pytest.mark.long) for older in (RELEASE_2, RELEASE_3)), RELEASE_4, RELEASE_5],
     ids=lambda directory: directory.name,
 )
 async def test_bucket_is_restored_and_continued_with_segments(recording: Path, tmp_path: Path) -> None:
     extract(recording / "bucket.tar.xz", tmp_path)
     earlier, last = (json.loads((tmp_path / name).read_text()) for name in ("earlier.json", "last.json"))
+    released_segments = set((tmp_path / "buckets").glob(SEGMENTS))
     port = free_port()
     storage = {"snapshotInterval": 4, "objectStore": object_store(port)}
     spec = {"validators": {"replicas": 1}, "gateway": {"replicas": 0}, "storage": storage}
@@ -54,15 +56,16 @@ async def test_bucket_is_restored_and_continued_with_segments(recording: Path, t
                 newest = await verify(client.url)
                 inner = (await client.block(newest["height"] - 1)).block
                 # Neither the restore nor the upgrade has changed the recovery point of the release.
-                assert (await client.status())["storage"]["recovery_point_ms"] == 10_000
+                recovery_point_ms = (await client.status())["storage"]["recovery_point_ms"]
+                assert recovery_point_ms == (30_000 if released_segments else 10_000)
             await local.down()
 
         url = f"http://127.0.0.1:{port}/worlds/games/aurora"
         assert head_of(await run("verify", "--replay", "--bucket", url)) == head_of(newest)
         assert (await restore("inner", "--height", inner.height))["state_root"] == inner.state_root
 
-    # The release's own objects still restore its blocks if every segment is damaged.
-    segments = list((tmp_path / "buckets").glob("**/segments/**/*.gz"))
+    # The release's own objects still restore its blocks if every new segment is damaged.
+    segments = set((tmp_path / "buckets").glob(SEGMENTS)) - released_segments
     assert segments
     for segment in segments:
         segment.write_bytes(segment.read_bytes()[:-40])

@@ -21,7 +21,8 @@ from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
-from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, ReleasedWorld
+from tests.archives import extract
+from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, ReleasedWorld
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -31,6 +32,7 @@ STATE_ROOTS = {
     RELEASE_2: "6f56b2fd80cbde8976511a483acef348f62cc702316fdfdd7daa2d231f08d6e2",
     RELEASE_3: "172312188b2670c2e3e8c2174c072e2737eb7aa868c7368bb109aba74ca5feb3",
     RELEASE_4: "e43e7bcee50d80bca6c39764721be29232c74a8716e48040edec7880c91dedf3",
+    RELEASE_5: "108483a082d8ece8909a91f73f0c45cac6cfcea7f4aa0b690ee9ad40673b77ae",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -76,8 +78,10 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
         (RELEASE_3 / "rules.tar.xz", "4b7245d7fc84624e24662623bbafa29aa8cece913653237d1b776c8f9cd025b1"),
         (RELEASE_4 / "denied.tar", "b718d3749b6807842f309e5a3e1d5e74a4fc1a7c38854fd36f9f39b08c9d50e3"),
         (RELEASE_4 / "rules.tar.xz", "026b95c394925e6f727d28fd2151178e114d9e33a816601725604aed03118356"),
+        (RELEASE_5 / "denied.tar", "c8eac8f89dbdc8f0c3f014c1e86c5381e414a151bdb744a7884095f3540e31ea"),
+        (RELEASE_5 / "rules.tar.xz", "abd321f794477f3324a0901cfc8c2c0ff7160eba7d50461d5358d44c76f87a07"),
     ],
-    ids=["3-webassembly", "3-python", "4-webassembly", "4-python", "5-webassembly", "5-python"],
+    ids=[f"{version}-{kind}" for version in (3, 4, 5, 6) for kind in ("webassembly", "python")],
 )
 async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     archive: Path, state_root: str, tmp_path: Path
@@ -90,6 +94,15 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
     assert (await verifier.verify(source)).state_root == state_root
     source.close()
+
+
+async def test_released_archive_is_read_through_its_index(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    extract(RELEASE_5 / "indexed.tar.xz", tmp_path)
+    with contextlib.closing(ArchiveSource(tmp_path / "world.tar")) as source:
+        assert (await source.block(source.header.height)).block.state_root == (tmp_path / "state-root").read_text()
+        (action,) = (await source.block(300)).batch.actions
+        assert source._index.height_of_action(action.action_id) == 300
+    assert "ignoring" not in caplog.text
 
 
 def test_node_config_has_no_fields_unknown_to_released_nodes(stopped: Path) -> None:

@@ -1,4 +1,4 @@
-"""The results that a sweep kept under version 0.3.0 stay readable, and are never taken for those of a later version."""
+"""The results that a sweep kept under a release stay readable, and are never taken for those of a later version."""
 
 from __future__ import annotations
 
@@ -12,20 +12,21 @@ import pytest
 
 from agentworld.experiments import batch_run
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4
+from tests.compat.conftest import RELEASE_4, RELEASE_5
 from tests.compat.surface import ROOT
 
 
 @pytest.fixture
-def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def results(recording: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Work in the directory of the recorded sweep, and yield the directory with its results."""
-    extract(RELEASE_4 / "sweep.tar.xz", tmp_path)
+    extract(recording / "sweep.tar.xz", tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     yield tmp_path / "results"
     sys.modules.pop("kept_model", None)
 
 
+@pytest.mark.parametrize("recording", [RELEASE_4, RELEASE_5], ids=["0.3.0", "0.4.0"])
 def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None:
     stocks = [row["stock"] for row in json.loads(Path("rows.json").read_text())]
     batch_run(lambda seed: {"stock": 99}, {}, results=results)
@@ -36,8 +37,24 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
 
 
 @pytest.mark.slow
-def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, capsys: pytest.CaptureFixture) -> None:
-    kept = {path: path.read_bytes() for path in results.iterdir()}
+@pytest.mark.parametrize(
+    ("recording", "messages"),
+    [
+        (
+            RELEASE_4,
+            [
+                "keeping 4 from agent-world 0.3.0 unused, because their validity",
+                "to read their rows, see docs/reference/sweeps.md#files",
+            ],
+        ),
+        (RELEASE_5, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
+    ],
+    ids=["0.3.0", "0.4.0"],
+)
+def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(
+    results: Path, messages: list[str], capsys: pytest.CaptureFixture
+) -> None:
+    kept = {path: path.read_bytes() for path in results.glob("*.run")}
     season = importlib.import_module("kept_model").season
 
     for _ in range(2):
@@ -46,5 +63,5 @@ def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(results: Path, c
         assert len(Path("executed").read_text().splitlines()) == len(kept) == 4
     assert {path: path.read_bytes() for path in kept} == kept
     report = capsys.readouterr().err
-    assert report.count("keeping 4 from agent-world 0.3.0 unused, because their validity") == 1
-    assert "to read their rows, see docs/reference/sweeps.md#files" in report
+    assert [report.count(message) for message in messages] == [1, 1]
+    assert "unreadable" not in report

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import tarfile
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,7 @@ import yaml
 from agentworld_control.modules import provenance
 from agentworld_control.modules.build import BuiltModule, decode_build_output
 from agentworld_node.supervisor.module_build import build_source
-from tests.compat.conftest import RELEASE_3, RELEASE_4
+from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5
 from tests.counter import CODE
 
 pytestmark = pytest.mark.slow
@@ -50,8 +49,9 @@ class Released:
     [
         (RELEASE_3 / "protected.tar.xz", "auction", "0.2.0", True),
         (RELEASE_4 / "tickets.tar.xz", "pond", "0.3.0", False),
+        (RELEASE_5 / "tickets.tar.xz", "pond", "0.4.0", False),
     ],
-    ids=["0.2.0", "0.3.0"],
+    ids=["0.2.0", "0.3.0", "0.4.0"],
 )
 def test_a_released_build_names_its_release_and_its_source(
     archive: Path, module_id: str, release: str, lacks_fixes: bool
@@ -62,13 +62,20 @@ def test_a_released_build_names_its_release_and_its_source(
     assert not provenance.have_same_source(released.module.code, released.rebuild(b"OTHER = 1\n").code)
 
 
-def test_the_current_build_names_this_release_and_covers_imports_and_parameters() -> None:
+def test_releases_that_share_an_interpreter_build_identical_modules() -> None:
+    """Otherwise ``builtBy`` could not tell whether a module has a fix. A changed rule API needs a new interpreter."""
+    released = Released.read(RELEASE_5 / "tickets.tar.xz", "pond")
+    rebuilt = released.rebuild()
+    assert (rebuilt.code == released.module.code) == (rebuilt.built_by == released.module.built_by)
+
+
+def test_the_current_build_names_its_interpreter_and_covers_imports_and_parameters() -> None:
     def build(rates: bytes = b"BASE = 1\n", **parameters: int) -> BuiltModule:
         return build_source({"town.py": RULES, "rates.py": rates}, "town.py", parameters)
 
     module = build()
-    # Each release needs an interpreter of its own, and an entry with its fingerprint in provenance._RELEASES.
-    assert module.built_by == metadata.version("agent-world"), provenance.interpreter_fingerprint(module.code)
+    # A new interpreter needs an entry with its fingerprint in provenance._RELEASES.
+    assert module.built_by == [*provenance._RELEASES.values()][-1], provenance.interpreter_fingerprint(module.code)
     assert not provenance.have_same_source(module.code, build(b"BASE = 2\n").code)
     assert not provenance.have_same_source(module.code, build(TAX=2).code)
 

@@ -1,11 +1,14 @@
-"""A world of version 0.3.0 keeps its floats, agent keys, bans, tickets and backup under the current code."""
+"""The worlds of 0.3.0 and 0.4.0 keep their floats, agent keys, bans, tickets and backup under the current code."""
 
 from __future__ import annotations
 
 import json
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -19,16 +22,26 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.supervisor.ports import free_port
 from agentworld_sandbox import WasmSandbox
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, started
+from tests.compat.conftest import RELEASE_4, RELEASE_5, started
 from tests.integration.buckets import SECRET, serving
 
-RECORDED = json.loads((RELEASE_4 / "tickets.json").read_text())
-"""The output of the release's ``verify --replay``."""
+PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6}
+
+
+@pytest.fixture(params=PROTOCOL_VERSIONS, ids=lambda directory: directory.name)
+def recording(request: pytest.FixtureRequest) -> Path:
+    return request.param
 
 
 @pytest.fixture
-def unpacked(tmp_path: Path) -> Path:
-    extract(RELEASE_4 / "tickets.tar.xz", tmp_path)
+def recorded(recording: Path) -> dict[str, Any]:
+    """Return the output of the release's ``verify --replay``."""
+    return json.loads((recording / "tickets.json").read_text())
+
+
+@pytest.fixture
+def unpacked(recording: Path, tmp_path: Path) -> Path:
+    extract(recording / "tickets.tar.xz", tmp_path)
     return tmp_path
 
 
@@ -42,18 +55,22 @@ def read_keys(world: Path) -> list[bytes]:
 
 @pytest.mark.quick
 @pytest.mark.usefixtures("with_and_without_native")
-async def test_data_directory_is_intact_and_replays_with_the_same_report(unpacked: Path) -> None:
+async def test_data_directory_is_intact_and_replays_with_the_same_report(
+    recording: Path, recorded: dict[str, Any], unpacked: Path
+) -> None:
     source = DataDirSource(unpacked / "world")
     genesis = await source.genesis()
     report = await Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache()).verify(source)
     source.close()
-    assert genesis.parameters.rules == 5
-    assert json.loads(json.dumps(report.as_dict())).items() >= RECORDED.items()
+    assert genesis.parameters.rules == PROTOCOL_VERSIONS[recording]
+    assert json.loads(json.dumps(report.as_dict())).items() >= recorded.items()
     assert check(unpacked / "world/nodes/pond-0/data").is_intact
 
 
 @pytest.mark.slow
-async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(unpacked: Path) -> None:
+async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(
+    recording: Path, recorded: dict[str, Any], unpacked: Path
+) -> None:
     team_token = (unpacked / "world/tokens/team").read_text().strip()
 
     async def fish(name: str, key: str) -> None:
@@ -63,7 +80,7 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(u
 
     with started(unpacked / "world") as gateway:
         async with GatewayClient(gateway, token=team_token) as team:
-            assert (await team.block(RECORDED["height"])).block.state_root == RECORDED["state_root"]
+            assert (await team.block(recorded["height"])).block.state_root == recorded["state_root"]
             stock, catches = 100.0, dict.fromkeys(("ada", "bob", "cy"), 0.0)
             for name, share in (("ada", 0.1), ("bob", 0.1), ("cy", 0.1), ("ada", 1 / 3), ("bob", 1e-7)):
                 catches[name] += stock * share
@@ -78,6 +95,9 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(u
                 with pytest.raises(AgentWorldError) as refusal:
                     await fish(name, key)
                 assert refusal.value.reason == reason
+            if recording != RELEASE_4:
+                with pytest.raises(AgentWorldError, match=r"the ticket is revoked(?!, incomplete)"):
+                    await fish("dan", "ada-first")
             for name in ("ada", "bob"):
                 await fish(name, name)
                 stock /= 2
@@ -86,18 +106,39 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(u
 
 
 @pytest.mark.slow
-def test_bucket_is_verified_and_restored_with_the_keys(unpacked: Path) -> None:
+def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any], unpacked: Path) -> None:
     port, manifests, restored = free_port(), unpacked / "manifests", unpacked / "restored"
     credentials = unpacked / "credentials.json"
     credentials.write_text(json.dumps(SECRET))
     with serving(unpacked, port):
         output = run(
             *("restore", f"http://127.0.0.1:{port}/worlds/pond", "-f", credentials, "--data", restored, "-o", "json"),
-            *("--identity", manifests / "identity.txt", "--genesis-hash", RECORDED["genesis_hash"]),
+            *("--identity", manifests / "identity.txt", "--genesis-hash", recorded["genesis_hash"]),
         )
     report = json.loads(output)
     assert [report[name] for name in ("height", "state_root", "replayed")] == [
-        RECORDED[name] for name in ("height", "state_root", "replayed")
+        recorded[name] for name in ("height", "state_root", "replayed")
     ]
     assert check(restored / "nodes/pond-0/data").is_intact
     assert read_keys(restored) == read_keys(unpacked / "world")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recording", [RELEASE_5], ids=lambda directory: directory.name)
+async def test_pruned_blocks_are_served_from_the_bucket(recorded: dict[str, Any], unpacked: Path) -> None:
+    port, world, manifest = free_port(), unpacked / "world", unpacked / "manifests/pruning.yaml"
+    data = world / "nodes/pond-0/data"
+    source = DataDirSource(data)
+    early = await source.block(5)
+    source.close()
+    shutil.rmtree(data)
+    (unpacked / "pruned").rename(data)
+    assert check(data).is_intact
+    manifest.write_text(re.sub(r"127\.0\.0\.1:\d+", f"127.0.0.1:{port}", manifest.read_text()))
+
+    with serving(unpacked, port), started(world, "-f", manifest) as gateway:
+        async with GatewayClient(gateway, token=(world / "tokens/team").read_text().strip()) as team:
+            assert (await team.status())["first_height"] > 5
+            assert await team.blob(early.block.journal_ref)  # needs the hash index
+            assert (await team.block(5)).block == early.block
+            assert (await team.block(recorded["height"])).block.state_root == recorded["state_root"]
