@@ -148,7 +148,7 @@ class PipelineWorld(World):
 
     def check_final(self, move: Move) -> None:
         """Check that an action is not both committed and reported as dropped."""
-        if move.place is None or move.error is None or move.error.code == "receipt_pruned":
+        if move.place is None or move.error is None:
             return
         if not (isinstance(move.error, SetAside) and self.may_be_forgotten(move)):
             self.fail("UNTRUE", f"{move} is committed at {move.place}, but its sender got: {move.error}")
@@ -178,6 +178,6 @@ class PipelineWorld(World):
         for task in done:
             task.result()
         if late:
-            waiting = [str(move) for move in self.moves if move.place is None and move.error is None]
+            waiting = [str(move) for move in self.moves if move.is_open]
             raise Violation("PROMISED", f"neither committed nor refused: {', '.join(waiting)}")
         await super()._wait_for_accepted_actions()

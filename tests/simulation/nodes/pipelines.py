@@ -48,8 +48,15 @@ class Move:
     error: AgentWorldError | None = None
     """The final error for its latest submission."""
 
+    is_acknowledged: bool = False
+
     def __str__(self) -> str:
         return f"{self.action.action_id[:8]} of {self.action.actor_id}"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether its sender has neither a receipt nor a final error."""
+        return self.error is None and not self.is_acknowledged
 
     @property
     def is_disturbed(self) -> bool:
@@ -121,26 +128,27 @@ class PipelinedClient:
     async def _deliver(self, machine: Machine, requests: Sequence[Sequence[Move]]) -> None:
         """Send the requests, and then wait until each action has a receipt or a final error."""
         losses = machine.losses
-        moves = waiting = list(itertools.chain(*requests))
+        waiting = list(itertools.chain(*requests))
         for request in requests:
             await self._send(machine, request)
             await asyncio.sleep(self.rng.choice((0, 0.01, 0.2)))
-        while waiting := [move for move in waiting if move.error is None]:
+        while waiting := [move for move in waiting if move.is_open]:
             await asyncio.sleep(POLL_SECONDS)
             if machine.losses != losses:
                 losses = machine.losses
                 await self._send(machine, waiting)
             else:
-                waiting = await self._poll(machine, waiting)
-        self._check_errors(moves)
+                await self._poll(machine, waiting)
+        for request in requests:
+            self._check_errors(request)
 
     async def _send(self, machine: Machine, moves: Sequence[Move]) -> None:
         """Repeat a request until each action is accepted or has a final error."""
-        while moves := [move for move in moves if move.error is None]:
+        while moves := [move for move in moves if move.is_open]:
             actions = [move.action for move in moves]
             try:
                 results = await machine.ask(
-                    lambda node, actions=actions: node.gateway.submit(actions, source=self._source),
+                    lambda node, actions=actions: _submit(node, actions, self._source),
                     seconds=ANSWER_SECONDS,
                 )
             except AgentWorldError as error:
@@ -153,31 +161,29 @@ class PipelinedClient:
                 return
             await asyncio.sleep(2 * POLL_SECONDS)
 
-    async def _poll(self, machine: Machine, moves: list[Move]) -> list[Move]:
-        """Return the actions without a receipt. Send them again if the gateway has forgotten one in a restart."""
+    async def _poll(self, machine: Machine, moves: Sequence[Move]) -> None:
+        """Ask for the results of the actions, and send them again if the gateway has forgotten one in a restart."""
         try:
             results = await machine.ask(lambda node: _look_up(node, moves), seconds=ANSWER_SECONDS)
         except AgentWorldError:
-            return moves
+            return
         for move, result in zip(moves, results, strict=True):
             self._note_result(move, result)
-        waiting = [move for move, result in zip(moves, results, strict=True) if not isinstance(result, Receipt)]
         if any(isinstance(result, NotFound) for result in results):
-            await self._send(machine, waiting)
-        return waiting
+            await self._send(machine, moves)
 
     def _note_result(self, move: Move, result: object) -> None:
         if isinstance(result, Receipt):
+            move.is_acknowledged = True
             self.world.acknowledged[result.action_id] = result.height
-        elif isinstance(result, SetAside | NonceUsed) or getattr(result, "code", "") == "receipt_pruned":
-            assert isinstance(result, AgentWorldError)
+        elif isinstance(result, SetAside | NonceUsed):
             move.error = result
             self.world.note(self.name, "is told", f"{move}: {result.message}")
             self.world.reach(f"told {result.reason or result.code}")
             self.world.check_final(move)
 
     def _check_errors(self, moves: Sequence[Move]) -> None:
-        """Check that the errors of a burst are true, and that nothing was committed around a dropped action."""
+        """Check that the errors of a request are true, and that nothing was committed around a dropped action."""
         for move in moves:
             overtaker = self._find_overtaker(move)
             if isinstance(move.error, SetAside):
@@ -187,6 +193,8 @@ class PipelinedClient:
                     self.world.fail("GAP", f"{overtaker} was committed, although {move} was set aside")
             elif move.place is None and overtaker is None:
                 self.world.fail("UNTRUE", f"nothing has overtaken {move}, but it got: {move.error}")
+            elif move.place is None and move.wrong_on and overtaker in moves and not self.world.may_be_forgotten(move):
+                self.world.fail("GAP", f"{overtaker} has overtaken {move}, which went wrong on {sorted(move.wrong_on)}")
 
     def _find_overtaker(self, move: Move) -> Move | None:
         """Return a committed later action of the same agent, or None."""
@@ -208,6 +216,15 @@ class PipelinedClient:
         for (place, move), (next_place, next_move) in itertools.pairwise(placed):
             if next_place < place:
                 self.world.fail("REQUEST", f"{next_move} at {next_place} has overtaken {move} at {place}")
+
+
+async def _submit(node: Node, actions: Sequence[ActionEnvelope], source: str) -> list[object]:
+    """Submit actions. Like the HTTP API, look for one with a used nonce in the blocks that only other nodes have."""
+    results: list[object] = [*await node.gateway.submit(actions, source=source)]
+    for index, action in enumerate(actions):
+        if isinstance(results[index], NonceUsed):
+            results[index] = await node.history.receipt(action.action_id) or results[index]
+    return results
 
 
 async def _look_up(node: Node, moves: Sequence[Move]) -> list[object]:
