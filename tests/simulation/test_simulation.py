@@ -100,13 +100,15 @@ KINDS = (
 @pytest.mark.slow
 def test_every_fault_lie_and_rare_state_is_reached() -> None:
     """The oracles prove nothing about states that the simulator never reaches."""
-    reached: dict[str, int] = {}
+    missing = set(REACHED)
     for seed in range(150):
         for adjust in KINDS:
             world = World(seed, Setup(adjust=adjust))
-            world.run()
-            for name, count in world.kernel.reached.items():
-                reached[name] = reached.get(name, 0) + count
-        if all(name in reached for name in REACHED):
+            disabled = {f"fault {kind}" for kind in FAULTS if kind not in world.scenario.faults}
+            disabled |= {f"lie {kind}" for kind in LIES if kind not in world.scenario.lies}
+            if missing - disabled:
+                world.run()
+                missing -= set(world.kernel.reached)
+        if not missing:
             return
-    pytest.fail(f"never reached: {[name for name in REACHED if name not in reached]}")
+    pytest.fail(f"never reached: {sorted(missing)}")
