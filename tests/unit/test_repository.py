@@ -154,7 +154,7 @@ def test_tests_do_not_sleep_in_real_time() -> None:
     sleeping = [
         place(path, line)
         for path, nodes in parsed("tests", containing=r"sleep\(\s*[\d.]*[1-9]")
-        if not path.is_relative_to(ROOT / "tests/unit")
+        if not any(path.is_relative_to(ROOT / "tests" / name) for name in ("unit", "simulation"))  # virtual time
         for line in sleeps(nodes)
     ]
     assert not sleeping, "wait on a condition with a deadline (tests/unit has virtual time)\n" + "\n".join(sleeping)

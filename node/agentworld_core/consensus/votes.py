@@ -41,10 +41,10 @@ class VoteBook:
         self._tallies: dict[tuple[Round, int], Tally] = {}
         # The rounds in which each validator has voted.
         self._rounds: dict[str, dict[Round, None]] = {}
-        # The validators for which evidence of equivocation has already been returned.
         self.blocking_weight = sum(self._weights.values()) - self.quorum + 1
         """The smallest weight without which the other members are no quorum."""
         self._voter_ids: set[str] = set()
+        # The validators for which evidence of equivocation has already been returned.
         self._reported: set[str] = set()
         # The result of ``latest_honest_round``. It is wrapped in a tuple, because None is a valid result.
         self._honest_round_cache: tuple[Round | None] | None = None

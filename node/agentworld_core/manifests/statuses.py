@@ -519,7 +519,8 @@ class WorldModuleStatus:
     #: deployed from this resource.
     source_hash: Annotated[str, text(64)] = ""
     #: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown` for a release
-    #: that is newer than the operator, and not set for other WebAssembly.
+    #: that is newer than the operator, and not set for other WebAssembly. If several releases build the same code, it
+    #: is the first of them.
     built_by: Annotated[str, text(64)] = ""
     #: Probable mistakes that the build has found in the Python source, each with its file, line and remedy. They do not
     #: stop the deployment. At most 16 are listed.
