@@ -99,8 +99,12 @@ class Submitter:
     def needs_history(self, action: ActionEnvelope, result: SubmitResult) -> bool:
         """Return whether a refused action may be in an old block that this node lacks, because its nonce is used."""
         ledger = self.node.ledger
-        if not isinstance(result, AgentWorldError) or ledger.first_height <= 1:
+        if not isinstance(result, AgentWorldError):
             return False
+        if ledger.first_height <= 1:
+            # The old blocks may have arrived since the refusal.
+            is_used = isinstance(result, NonceUsed) or result.reason == WRONG_KEY
+            return is_used and ledger.receipt(action.action_id) is not None
         if result.reason == WRONG_KEY:
             used = NonceWindow.read(ledger.chain.tree, action.actor_id, key_id_of(action.public_key))
             return used is not None and not used.usable(action.nonce)

@@ -190,6 +190,8 @@ class HistoryFetcher:
             async with self._client_slots:
                 return await self.content.requester.request(GET_RECEIPT, request, verify_receipt)
         except AgentWorldError as error:
+            if (backfilled := self.ledger.receipt(action_id)) is not None:
+                return backfilled  # its block has arrived in the meantime, so the answers of the peers were refused
             # A storage node that has every block that is not pruned does not wait for unresponsive peers: it reports
             # that there is no receipt.
             if error.retryable and not self._older_blocks_are_pruned():

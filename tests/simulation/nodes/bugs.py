@@ -433,13 +433,13 @@ def release_successors(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SetAsideTracker, "_announce_successors", lambda *_: None)
 
 
-def with_pipelines(*kinds: str) -> Adjust:
+def with_pipelines(*kinds: str, pauses: tuple[float, float] = (0.5, 3)) -> Adjust:
     """Return a scenario adjustment with pipelined clients, a calm network and only these faults."""
-    return lambda _drawn: with_faults(*kinds)(Scenario(pipelines=2, clients=1, pauses=(0.5, 3)))
+    return lambda _drawn: with_faults(*kinds)(Scenario(pipelines=2, clients=1, pauses=pauses))
 
 
 PIPELINE_BUGS = (
-    Bug("throttles every agent", ("REQUEST",), throttle_every_agent, with_pipelines("wipe")),
+    Bug("throttles every agent", ("REQUEST",), throttle_every_agent, with_pipelines("wipe", pauses=(0.1, 0.2))),
     Bug("drops an action without a quorum", ("DROPPED",), drop_without_a_quorum, with_pipelines("sandbox-fault")),
     Bug("commits around a dropped action", ("GAP",), release_successors, with_pipelines("sandbox-fault")),
 )

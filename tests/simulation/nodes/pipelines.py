@@ -100,7 +100,7 @@ class PipelinedClient:
                     return  # the nonces stay unused, so only the vetoes keep the actions out of the ledger
                 if reaction == "resubmit":
                     await self._follow_advice(machine, dropped)
-            await asyncio.sleep(self.rng.uniform(0, 3))
+            await asyncio.sleep(self.rng.uniform(0, max(self.world.scenario.pauses)))
 
     def _sign(self) -> Move:
         agent = self.rng.choice(self._agents)

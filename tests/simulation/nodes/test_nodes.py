@@ -9,7 +9,7 @@ import pytest
 
 from tests.effort import few_of
 from tests.simulation.hash_seeds import outputs_by_hash_seed
-from tests.simulation.nodes.bugs import BUGS, SIMULATOR, Bug
+from tests.simulation.nodes.bugs import BUGS, PIPELINE_BUGS, SIMULATOR, Bug
 from tests.simulation.nodes.pipeline_world import PipelineWorld
 from tests.simulation.nodes.runner import run_seed
 
@@ -65,6 +65,12 @@ def test_seven_validators_tolerate_two_byzantine_ones() -> None:
         if not missing:
             return
     pytest.fail(f"never reached: {sorted(missing)}")
+
+
+@pytest.mark.long
+def test_a_gateway_finds_a_receipt_whose_block_is_backfilled_during_the_lookup() -> None:
+    run = run_seed(0, PIPELINE_BUGS[0].where)
+    assert run.violation is None, "\n".join([str(run.violation), *run.lines])
 
 
 @pytest.mark.long
