@@ -198,7 +198,7 @@ class Mempool:
         self.bytes = 0
         self.governance_keys: frozenset[bytes] = frozenset()
         self.held_ids: frozenset[str] = frozenset()
-        """The actions that are disputed or vetoed. No batch takes them, or later actions of their actors."""
+        """The actions that are disputed or vetoed. No batch takes them, or later actions of their senders."""
         self.gap_clock = GapClock()
         self.transit = Transit()
         # The agents whose latest action came with a player token.
@@ -629,14 +629,20 @@ class Mempool:
         if a lower nonce of its actor is still missing. Later actions of other actors then wait too, because one program
         may control several agents that depend on each other. They wait only for ``LARGE_GAP_WAIT_MS``, so that one
         actor cannot stall the world.
+
+        A held action keeps back the rest of its sender's queue. A leader's fault would otherwise reorder a request.
         """
         taken: dict[_Actor, int] = {}
+        held_senders: set[Queue] = set()
         for action_id in action_ids:
             entry = self._arrivals[action_id]
             actor = self._actors[entry.action.actor_id][entry.action.public_key]
             index = taken.get(actor, 0)
-            if self.held_ids and actor.actions[actor.nonces[index]][0].action_id in self.held_ids:
-                continue
+            if self.held_ids:
+                sender = self._keys[entry.action.public_key].queue
+                if sender in held_senders or actor.actions[actor.nonces[index]][0].action_id in self.held_ids:
+                    held_senders.add(sender)
+                    continue
             if not self._waits_for_gap(actor, index, now_ms):
                 taken[actor] = index + 1
                 yield actor.actions[actor.nonces[index]]

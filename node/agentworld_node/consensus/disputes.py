@@ -34,6 +34,7 @@ from agentworld_core.ledger.omissions import SetAside
 from agentworld_core.ledger.set_aside import FailureNotice
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.omissions import OmissionExchange, identify_author
+from agentworld_node.consensus.veto_file import VetoFile
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
@@ -57,6 +58,7 @@ class DisputeExchange:
     metrics: Metrics
     executor: Executor
     omissions: OmissionExchange
+    veto_file: VetoFile
     work_changed: Callable[[], None]
 
     def __post_init__(self) -> None:
@@ -65,6 +67,7 @@ class DisputeExchange:
         self._set_aside = self.executor.set_aside
         self._owes_report = asyncio.Event()
         self._may_owe_trial = asyncio.Event()
+        self.veto_file.load()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Subscribe to the validators' reports and notices, and start the tasks that follow disputes."""
@@ -150,6 +153,8 @@ class DisputeExchange:
         if self._set_aside.should_step_down(monotonic_ms()):
             self.executor.too_slow.set()
         notice = self._tracker.notices.take_due_notice(monotonic_ms())
+        if notice is not None and not await self.veto_file.save():
+            notice = None
         if notice is not None:
             self._count_notice(self.node_id, notice)
         # The failures go first, because they have the details for the error that the other notice may cause.

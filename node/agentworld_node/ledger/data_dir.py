@@ -32,6 +32,7 @@ log = logging.getLogger(__name__)
 
 VOTES, POOL, STATES, LOCK = "votes.sqlite", "pool.cbor", "states", "log/lock"
 """Paths in a data directory: the vote database, the saved mempool, the cache of past states, and the lock file."""
+VETOES = "vetoes.txt"
 
 
 @dataclass(eq=False)

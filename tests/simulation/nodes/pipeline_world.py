@@ -13,7 +13,6 @@ import cbor2
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import encode_value
-from agentworld_core.ledger.omissions import SetAside
 from agentworld_core.messages import ActionEnvelope, BlockBundle
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_node.node import Node
@@ -148,15 +147,13 @@ class PipelineWorld(World):
 
     def check_final(self, move: Move) -> None:
         """Check that an action is not both committed and reported as dropped."""
-        if move.place is None or move.error is None:
-            return
-        if not (isinstance(move.error, SetAside) and self.may_be_forgotten(move)):
+        if move.place is not None and move.error is not None:
             self.fail("UNTRUE", f"{move} is committed at {move.place}, but its sender got: {move.error}")
 
     def may_be_forgotten(self, move: Move) -> bool:
-        """Return whether several validators have lost their vetoes in restarts, which the protocol does not cover."""
+        """Return whether several validators have forgotten a gap in restarts, which the protocol does not cover."""
         if is_forgotten := sum(self.machines[name].life > life for name, life in move.lives.items()) > 1:
-            self.reach("vetoes lost in restarts")
+            self.reach("gap forgotten in restarts")
         return is_forgotten
 
     async def _set_up(self) -> None:

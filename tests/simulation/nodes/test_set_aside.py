@@ -45,10 +45,14 @@ async def expect_outcomes(world, actions, *expected):
 
 
 async def the_leaders_fault_loses_nothing(world):
-    ada = await register(world)
+    ada, host = await register(world), await register(world, "host")
     world.odd = world.validators()[:1]
     world.machines[world.odd[0]].excused = "it cannot execute a committed block"
-    await world.expect(sign_moves(ada, PLAIN, FAULTS, PLAIN))
+    request = [*sign_moves(ada, PLAIN, FAULTS, PLAIN), *sign_moves(host, PLAIN)]
+    await world.expect(request)
+    event_ids = [result.receipt.first_event_id for result in await world.submit(request)]
+    if event_ids != sorted(event_ids):
+        raise Violation("REQUEST", f"the request was reordered: {event_ids}")
 
 
 async def a_resubmission_works_as_advised(world):
@@ -91,7 +95,12 @@ async def a_validator_that_missed_the_notices_commits_nothing(world):
     world.hub.partition([peer_id(absent)], [peer_id(name) for name in world.machines if name != absent])
     await expect_outcomes(world, moves, "error", "earlier_action")
     world.odd = []
-    await asyncio.sleep(70)
+    await asyncio.sleep(60)
+    for name in world.validators():
+        if name != absent:
+            world.machines[name].crash(power=True)
+            world.machines[name].start()
+    await asyncio.sleep(15)
     world.hub.heal()
     await asyncio.sleep(5)
     if world.lease.record is not None:
