@@ -5,8 +5,8 @@ sender number for each signing key, just before the key's actions. Client number
 address. Announcements have a topic of their own, which older nodes do not subscribe to.
 
 An announcement only divides the mempool share of the peer that sent it, so a false one cannot harm the clients of other
-nodes. If one is lost, the key is treated as a sender of that peer's client 0. An announcement without keys
-says that the gateway has a backlog (``BACKLOG_NOTICE``).
+nodes. If one is lost, the keys of a gossip message count as one sender of that peer's client 0. An announcement without
+keys says that the gateway has a backlog (``BACKLOG_NOTICE``).
 
 A world with player tokens is the exception, because only its members are peers. There, a number with ``AGENT_FLAG``
 makes the key's agent a source of its own, so that it gets one turn however many gateways it uses or shares with others.
@@ -116,16 +116,22 @@ class PeerOrigins:
 
     def __init__(self) -> None:
         self._origins: OrderedDict[tuple[str, bytes], Origin] = OrderedDict()
+        self._peer_ids: BoundedDict[str, None] = BoundedDict(max_size=MAX_ENTRIES)
 
     def record(self, peer_id: str, origins: ActionOrigins) -> None:
         """Store the origins that a peer has announced. Raises MalformedEncoding if the lists differ in length."""
         if not len(origins.keys) == len(origins.clients) == len(origins.senders):
             raise MalformedEncoding("keys, clients and senders must have the same length", field="action_origins")
+        self._peer_ids[peer_id] = None
         for key, client, sender in zip(origins.keys, origins.clients, origins.senders, strict=True):
             self._origins[peer_id, key] = (client, sender)
             self._origins.move_to_end((peer_id, key))
         while len(self._origins) > MAX_ENTRIES:
             self._origins.popitem(last=False)
+
+    def has_announced(self, peer_id: str) -> bool:
+        """Return whether a peer announces origins at all, which older nodes do not."""
+        return peer_id in self._peer_ids
 
     def get(self, peer_id: str, public_key: bytes) -> Origin:
         """Return the (client, sender) numbers that a peer has announced for a key, or UNKNOWN."""

@@ -284,7 +284,7 @@ class GossipAdmission:
     def _pool_gossiped(
         self, entry: GossipedAction, error: AgentWorldError | None, blocked_actors: BlockedActors
     ) -> None:
-        source, origin = self._place_gossiped(entry.action, entry.peer_id)
+        source, origin = self._place_gossiped(entry)
         waited_ms = monotonic_ms() - entry.since_ms
         self.pool.add(
             entry.action,
@@ -307,9 +307,12 @@ class GossipAdmission:
                 with suppress(AgentWorldError):  # the refusal was counted when the action arrived
                     self._add_gossiped(entry, self.pool.recheck_key(entry.action, None), blocked_actors)
 
-    def _place_gossiped(self, action: ActionEnvelope, peer_id: str) -> tuple[str, Origin]:
+    def _place_gossiped(self, entry: GossipedAction) -> tuple[str, Origin]:
         """Return the source and the origin under which the mempool schedules a peer's action."""
+        action, peer_id = entry.action, entry.peer_id
         client, sender = self._peer_origins.get(peer_id, action.public_key)
+        if not sender and self._peer_origins.has_announced(peer_id):
+            sender = entry.message  # the announcement was lost, and the message may be one request
         if client & AGENT_FLAG and self.has_players():
             return agent_source(action.actor_id), (0, sender)
         return f"{PEER_SOURCE_PREFIX}{peer_id}", (client, sender)

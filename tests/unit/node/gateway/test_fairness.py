@@ -89,6 +89,14 @@ async def test_signing_keys_take_turns_if_a_gateway_announces_no_origins(tmp_pat
         assert LIGHT in next_batch(it)[:2]
 
 
+async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path: Path) -> None:
+    async with gateway_and_validator(tmp_path) as (gateway, validator):
+        await gateway.submit(FLOOD[:1], source=OTHER)
+        await send(gateway.network, *[register(f"t{number}", key="trader") for number in range(20)], LIGHT)
+        await eventually(lambda: len(validator.mempool) == 22)
+        assert LIGHT not in next_batch(validator)
+
+
 async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(tmp_path: Path) -> None:
     async with rig(tmp_path) as it:
         it.gateway()
