@@ -284,7 +284,10 @@ class DisputeTracker:
 
     def _conclude(self, now_ms: int, case: Case, awaited: Collection[str], review: Review) -> None:
         for subject, split in case.splits.items():
-            if subject not in case.announced and split.is_final(case.directory, awaited):
+            # While a partition keeps the height undecided, each side would give up on the healthy validators of the
+            # other. Together they would then drop an action that fails on one machine.
+            is_due = isinstance(subject, int) or case.expires_at_ms is not None
+            if is_due and subject not in case.announced and split.is_final(case.directory, awaited):
                 case.announced.add(subject)
                 if isinstance(subject, str):
                     review.hopeless[subject] = case.sides_of(split)

@@ -167,7 +167,7 @@ class SetAsideTracker:
         match sides:
             case ():
                 return SuccessorSetAside()
-            case (DisputeSide(validators=(proposer_id,), failed=True),):
+            case (DisputeSide(validators=(proposer_id,), engines=(), failed=True),):
                 cause = self._causes.get((proposer_id, action_id), Omission(action_id, None, False))
                 return SetAside(cause, proposer_id)
         return ActionDisputed(action_id, sides)

@@ -14,6 +14,7 @@ import cbor2
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import encode_value
 from agentworld_core.messages import ActionEnvelope, BlockBundle
+from agentworld_core.ordering.mempool import Mempool
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
@@ -133,6 +134,14 @@ class PipelineWorld(World):
 
     def configure(self, node: Node) -> None:
         node.gateway.gossip.has_players = lambda: self.scenario.players > 0
+        node.mempool.take_batch = functools.partial(self._take_batch, node.mempool)
+
+    def _take_batch(self, mempool: Mempool, now_ms: int) -> tuple[ActionEnvelope, ...]:
+        batch = object()
+        for entry in mempool if mempool._has_backlog(now_ms) else ():
+            if (move := self._moves_by_id.get(entry.action.action_id)) is not None:
+                move.queues[batch] = mempool._keys[entry.action.public_key].queue
+        return Mempool.take_batch(mempool, now_ms)
 
     def committed(self, machine: Machine, bundle: BlockBundle) -> None:
         super().committed(machine, bundle)

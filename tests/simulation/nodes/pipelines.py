@@ -14,6 +14,7 @@ from agentworld_core.errors import AgentWorldError, NonceUsed, NotFound
 from agentworld_core.ledger.omissions import SET_ASIDE_MS, SetAside
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.ordering.mempool import agent_source
+from agentworld_core.ordering.turns import Queue
 from agentworld_node.node import Node
 from tests.simulation.nodes.clients import ANSWER_SECONDS, Client
 from tests.unit.node.material import WORLD, signer
@@ -47,11 +48,19 @@ class Move:
     """Its height and its position in the block."""
     error: AgentWorldError | None = None
     """The final error for its latest submission."""
-
+    queues: dict[object, Queue] = field(default_factory=dict)
+    """Its sender's queue at a proposer, for each batch in which the senders took turns."""
     is_acknowledged: bool = False
 
     def __str__(self) -> str:
         return f"{self.action.action_id[:8]} of {self.action.actor_id}"
+
+    def took_turns_with(self, other: Move) -> bool:
+        """Return whether a proposer with a backlog had the two under different senders.
+
+        That happens if an earlier action of one key was still pending there, or if it has missed an announcement.
+        """
+        return any(other.queues.get(batch, queue) is not queue for batch, queue in self.queues.items())
 
     @property
     def is_open(self) -> bool:
@@ -214,7 +223,7 @@ class PipelinedClient:
         }
         placed = [(move.place, move) for move in request if move.place and move.action.actor_id not in exempt]
         for (place, move), (next_place, next_move) in itertools.pairwise(placed):
-            if next_place < place:
+            if next_place < place and not move.took_turns_with(next_move):
                 self.world.fail("REQUEST", f"{next_move} at {next_place} has overtaken {move} at {place}")
 
 

@@ -193,6 +193,7 @@ class Validator:
             self.tracker.add_report(now_ms, name, report=dataclasses.replace(heard, block_hash=self.block_hash))
 
     def announced(self, now_ms: int, connected: Sequence[str] = EVERYONE) -> list[str]:
+        self.tracker.note_committed(now_ms, 1, block_hash=content_id(b"another"))
         return list(self.tracker.review(now_ms, [f"peer-{name}" for name in connected]).hopeless)
 
 
@@ -236,6 +237,12 @@ class TestTracker:
         it = Validator()
         it.hear(a="x", b="x", c="y")
         assert (it.announced(WAIT_MS - 1, "bc"), it.announced(WAIT_MS, "bc")) == ([], [it.bad])
+
+    def test_a_partition_that_halts_the_world_does_not_turn_one_fault_into_a_drop(self) -> None:
+        it = Validator()
+        it.hear(a="x", b="!")
+        assert not it.tracker.review(WAIT_MS, ["peer-b"]).hopeless
+        assert it.announced(WAIT_MS + 1) == []
 
     def test_a_liar_and_a_silent_connected_validator_only_delay_an_action(self) -> None:
         it = Validator()
