@@ -475,11 +475,12 @@ export class AccessDenied extends GatewayError {
      */
     action: SignedAction | undefined;
 }
-/** An action was refused and had no effect. `code` is the machine-readable reason. */
+/** An action was refused and had no effect. `reason` tells some errors with the same `code` apart. */
 export class ActionNotTaken extends Error {
-    /** @param {string} message @param {string} code */
-    constructor(message: string, code: string);
+    /** @param {string} message @param {string} code @param {string} [reason] */
+    constructor(message: string, code: string, reason?: string);
     code: string;
+    reason: string;
 }
 /**
  * The gateway returned an error, or could not be reached.

@@ -736,12 +736,13 @@ class AccessDenied extends GatewayError {
   }
 }
 
-/** An action was refused and had no effect. `code` is the machine-readable reason. */
+/** An action was refused and had no effect. `reason` tells some errors with the same `code` apart. */
 class ActionNotTaken extends Error {
-  /** @param {string} message @param {string} code */
-  constructor(message, code) {
+  /** @param {string} message @param {string} code @param {string} [reason] */
+  constructor(message, code, reason = "") {
     super(message);
     this.code = code;
+    this.reason = reason;
   }
 }
 
@@ -2099,13 +2100,14 @@ class Outbox {
     this.#entries.delete(entry);
     if (entry.draft.deliveries && !mayConcernOneAction(error)) this.drafts.noteExecuted(entry.draft);
     if (error instanceof AccessDenied) reject(Object.assign(new AccessDenied(error.message, error), error, { action }));
-    else if (error.code && error.retryable === false) reject(new ActionNotTaken(error.message, error.code));
+    else if (error.code && error.retryable === false)
+      reject(new ActionNotTaken(error.message, error.code, error.reason));
     else reject(new OutcomeUnknown(error.message, action));
   }
 }
 
 function reportResult({ resolve, reject }, result) {
-  if (result.error) reject(new ActionNotTaken(inWords(result.error), result.error.code));
+  if (result.error) reject(new ActionNotTaken(inWords(result.error), result.error.code, result.error.reason));
   else if (result.ok) resolve(result);
   else reject(new ActionNotTaken(`refused: ${result.message}`, result.code));
 }

@@ -104,7 +104,7 @@ async def submit_all(
     Each result is a receipt or ``{"error": ...}``. With ``wait``, each request waits for the commit. If a request fails
     entirely, no more are sent, and its error becomes the result of all remaining actions. The error is raised if the
     first request fails. If an action keeps a temporary refusal, the later requests leave out its agent's actions, which
-    get the same error, so that all of them can be submitted again.
+    get the same error, so that all of them can be submitted again. Likewise, no action follows one that was set aside.
     """
     async with keeping_order(client, actions):
         return await _submit_chunks(client, actions, wait=wait)
@@ -130,6 +130,10 @@ async def _submit_chunks(
         for action, result in zip(allowed, results, strict=True):
             if is_temporary_refusal(result):
                 refusals[lane_of(action)] = result["error"]
+            elif isinstance(refused := result.get("error"), dict) and refused.get("code") == "set_aside":
+                from agentworld_core.ledger.omissions import SuccessorSetAside  # it imports the whole kernel
+
+                refusals[lane_of(action)] = SuccessorSetAside().as_dict()
         if (refusal := _find_not_available(results)) is not None:
             # If the stall ended now, later actions would be committed first, and the refused ones could never be.
             unsent = actions[len(receipts) :]

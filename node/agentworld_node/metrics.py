@@ -74,7 +74,7 @@ METRICS: dict[str, tuple[str, str]] = {
         "counter",
         (
             "Total number of actions that were set aside, by module and cause (timeout, error or disagreement). Only "
-            "one validator counts each action"
+            "one validator counts each action, and the later actions that are dropped with it are not counted"
         ),
     ),
     "agentworld_beats_postponed_total": (

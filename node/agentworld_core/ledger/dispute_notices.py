@@ -10,7 +10,7 @@ lost its connection to another. Gossip may lose a notice, so each validator repe
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Annotated
 
 from agentworld_core.bounded_dict import BoundedDict
@@ -115,7 +115,7 @@ class NoticeBoard:
     def __init__(self) -> None:
         # Each table maps a subject to the time at which its entry expires, and to the sides.
         self._own: BoundedDict[Subject, tuple[int, Sides]] = BoundedDict(max_size=MAX_SUBJECTS)
-        self._settled: BoundedDict[Subject, tuple[int, Sides]] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._settled: BoundedDict[Subject, tuple[int, Sides]] = BoundedDict(max_size=2 * MAX_SUBJECTS)
         self._heard: BoundedDict[str, BoundedDict[Subject, tuple[int, Sides]]] = BoundedDict(max_size=MAX_MEMBERS)
         self._publish_at_ms = 0
 
@@ -143,6 +143,18 @@ class NoticeBoard:
     def is_named_successor(self, action_id: str) -> bool:
         """Return whether any validator announces an action because it follows another announced one."""
         return any(action_id in heard and heard[action_id][1] == SUCCESSOR for heard in self._heard.values())
+
+    def make_room(self, sides: Sides) -> bool:
+        """Make room for one more announcement with these sides, or return False if a successor must wait for it.
+
+        Successors must displace neither the action that they follow, nor each other before they are settled.
+        """
+        if len(self._own) < MAX_SUBJECTS:
+            return True
+        if sides != SUCCESSOR:
+            _evict_successor(self._own, among=self._own)
+            return True
+        return _evict_successor(self._own, among=self._settled)
 
     def announce(self, now_ms: int, subject: Subject, *, sides: Sides) -> bool:
         """Add a subject to this validator's notices, or replace its sides. Return whether it is new."""
@@ -179,6 +191,8 @@ class NoticeBoard:
         newly_settled: dict[Subject, Sides] = {}
         for subject in heard:
             if subject not in self._settled and (sides := self.agreed_sides(now_ms, subject, directory)) is not None:
+                if len(self._settled) >= 2 * MAX_SUBJECTS:
+                    _evict_successor(self._settled, among=self._settled)
                 self._settled[subject] = now_ms + _duration_ms(subject), sides
                 newly_settled[subject] = sides
         return newly_settled
@@ -206,6 +220,14 @@ class NoticeBoard:
         for sides, weight in statements:
             weights[sides] = weights.get(sides, 0) + weight
         return max(weights, key=weights.__getitem__)
+
+
+def _evict_successor(table: dict[Subject, tuple[int, Sides]], *, among: Container[Subject]) -> bool:
+    """Delete the oldest successor of a table that is also in ``among``. Return whether there was one."""
+    oldest = next((subject for subject, (_, sides) in table.items() if sides == SUCCESSOR and subject in among), None)
+    if oldest is not None:
+        del table[oldest]
+    return oldest is not None
 
 
 def _duration_ms(subject: Subject) -> int:

@@ -34,7 +34,7 @@ from agentworld_core.ledger.dispute_notices import (
 )
 from agentworld_core.ledger.disputes import DisputeTracker
 from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, SetAside, SuccessorSetAside
-from agentworld_core.ledger.vetoes import Vetoes
+from agentworld_core.ledger.vetoes import MAX_VETOES, Vetoes
 from agentworld_core.messages import MAX_MEMBERS, ActionEnvelope
 from agentworld_core.ordering.mempool import Mempool, PendingAction
 
@@ -96,7 +96,7 @@ class SetAsideTracker:
     def __post_init__(self) -> None:
         self.vetoes = Vetoes()
         self._notices = self.disputes.notices
-        self._unannounced: BoundedDict[str, Sides] = BoundedDict(max_size=MAX_SUBJECTS)
+        self._unannounced: BoundedDict[str, Sides] = BoundedDict(max_size=MAX_VETOES)
         self._gaps: BoundedDict[str, _Gap] = BoundedDict(max_size=MAX_SUBJECTS)
         self._failures: BoundedDict[str, Omission] = BoundedDict(max_size=MAX_OMISSIONS)
         self._failed_height = 0
@@ -239,12 +239,18 @@ class SetAsideTracker:
         """Announce the waiting actions that are in no undecided block, and their successors."""
         cases = self.disputes.cases_at(next_height) if self._unannounced else []
         undecided = {action.action_id for case in cases for action in case.batch.actions}
-        while ready := [action_id for action_id in self._unannounced if action_id not in undecided]:
-            for action_id, sides in [(action_id, self._unannounced.pop(action_id)) for action_id in ready]:
+        # The first pass adds the successors for the second.
+        for is_successor in (False, True):
+            for action_id, sides in list(self._unannounced.items()):
+                if (sides == SUCCESSOR) != is_successor or action_id in undecided:
+                    continue
+                if not self._notices.make_room(sides):
+                    return
+                self._unannounced.pop(action_id, None)
                 if self.is_committed(action_id) or not self._notices.announce(now_ms, action_id, sides=sides):
                     continue
                 self.vetoes.add(action_id, firm_until_ms=now_ms + SET_ASIDE_MS)
-                if sides != SUCCESSOR and (entry := self.mempool.get(action_id)) is not None:
+                if not is_successor and (entry := self.mempool.get(action_id)) is not None:
                     gap = self._gaps[action_id] = _build_gap(entry, now_ms, waited_ms=now_ms - entry.since_ms)
                     self._announce_successors(now_ms, gap, self._later_actions(gap))
 

@@ -42,12 +42,13 @@ export class AccessDenied extends GatewayError {
   }
 }
 
-/** An action was refused and had no effect. `code` is the machine-readable reason. */
+/** An action was refused and had no effect. `reason` tells some errors with the same `code` apart. */
 export class ActionNotTaken extends Error {
-  /** @param {string} message @param {string} code */
-  constructor(message, code) {
+  /** @param {string} message @param {string} code @param {string} [reason] */
+  constructor(message, code, reason = "") {
     super(message);
     this.code = code;
+    this.reason = reason;
   }
 }
 

@@ -158,13 +158,14 @@ export class Outbox {
     this.#entries.delete(entry);
     if (entry.draft.deliveries && !mayConcernOneAction(error)) this.drafts.noteExecuted(entry.draft);
     if (error instanceof AccessDenied) reject(Object.assign(new AccessDenied(error.message, error), error, { action }));
-    else if (error.code && error.retryable === false) reject(new ActionNotTaken(error.message, error.code));
+    else if (error.code && error.retryable === false)
+      reject(new ActionNotTaken(error.message, error.code, error.reason));
     else reject(new OutcomeUnknown(error.message, action));
   }
 }
 
 function reportResult({ resolve, reject }, result) {
-  if (result.error) reject(new ActionNotTaken(inWords(result.error), result.error.code));
+  if (result.error) reject(new ActionNotTaken(inWords(result.error), result.error.code, result.error.reason));
   else if (result.ok) resolve(result);
   else reject(new ActionNotTaken(`refused: ${result.message}`, result.code));
 }

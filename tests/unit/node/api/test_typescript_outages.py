@@ -134,6 +134,17 @@ for (const [answers, ahead, expected] of [
     await succeeds(tmp_path, MOCKED + program)
 
 
+async def test_refusal_has_its_reason(tmp_path: Path) -> None:
+    program = """
+delete process.getBuiltinModule;
+const ivy = new Agent({ gateway, world: "aurora", id: "ivy", ...(await makeKey()) });
+const error = { code: "set_aside", reason: "earlier_action" };
+globalThis.fetch = async () => Response.json({ error: { ...error, message: "no", retryable: false } }, { status: 422 });
+await assert.rejects(ivy.submit(await ivy.sign("agent.leave", {})), error);
+"""
+    await succeeds(tmp_path, MOCKED + program)
+
+
 async def test_late_token_is_awaited_and_a_withdrawn_one_is_final(tmp_path: Path) -> None:
     program = """
 let [valid, requests] = ["old", 0];

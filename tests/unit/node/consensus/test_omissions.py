@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from agentworld_client.errors import GatewayError
+from agentworld_client.submit import submit_all
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
 from agentworld_core.ledger import pacing
@@ -88,6 +89,26 @@ async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: P
         assert "module jobs" in (await client.status())["proposer"]["action_problem"]
         pages = "".join([(await get(running.url, "/metrics"))[1] for running in world.nodes.values()])
         assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
+
+
+async def test_more_successors_than_a_notice_holds_are_all_set_aside(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agentworld_core.ledger.dispute_notices.MAX_SUBJECTS", 4)
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        actions = [ada.act("job.run", {"fail": number == 0}) for number in range(20)]
+        results = await client.submit(actions[:12], wait=True) + await client.submit(actions[12:], wait=True)
+        assert [result["error"]["reason"] for result in results] == ["error", *["earlier_action"] * 19]
+
+
+async def test_submit_all_sends_nothing_after_an_action_that_was_set_aside(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agentworld_client.submit.SUBMIT_CHUNK", 1)
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        ada._clock = lambda: 0  # the validators then cannot tell when an action was signed
+        results = await submit_all(client, [ada.act("job.run", cost) for cost in ({"fail": True}, {})], wait=True)
+        assert [result["error"]["reason"] for result in results] == ["error", "earlier_action"]
 
 
 async def test_a_resubmitted_failing_action_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
