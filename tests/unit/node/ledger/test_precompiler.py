@@ -79,6 +79,7 @@ async def test_an_upgrade_waits_for_the_compilation_while_actions_are_committed(
             (receipt,) = await world.commit("v0", [sender.act(kind, payload)])
             assert receipt["ok"], receipt
 
+        await world.height(node.ledger.height)  # a gateway without the module has nothing to compile
         await node.membership.submit_directory(next_epoch(node.ledger.next_directory(), rules=6))
         await eventually(lambda: loads == [True, True])  # on the validator and on the gateway
         await world.commit("v0", registrations(1)[1])
