@@ -47,15 +47,19 @@ def _code_list(codes: frozenset[str]) -> str:
     return ", ".join(f"`{code}`" for code in sorted(codes))
 
 
+def _precedence(error: type[AgentWorldError]) -> tuple[bool, str, str]:
+    return error.__module__.startswith("agentworld_cli."), error.__module__, error.__name__
+
+
 def _classes_by_code() -> dict[str, type[AgentWorldError]]:
-    """Return the class that defines each code. If several do, the one in the lowest package describes the code."""
+    """Return the class that defines each code. If several do, the CLI's class has the lowest precedence."""
     for source_directory in (ROOT / "node", ROOT / "operator"):
         for path in sorted(source_directory.rglob("*.py")):
             if re.search(r'^    code(: \S+)? = "', path.read_text(encoding="utf-8"), re.MULTILINE):
                 importlib.import_module(".".join(path.relative_to(source_directory).with_suffix("").parts))
     defining = [error for error in _subclasses(AgentWorldError) if "code" in vars(error)]
     classes: dict[str, type[AgentWorldError]] = {}
-    for error in sorted(defining, key=lambda error: (error.__module__, error.__name__)):
+    for error in sorted(defining, key=_precedence):
         if not error.__doc__:
             raise SystemExit(f"{error.__module__}.{error.__name__} needs a docstring that describes its code")
         classes.setdefault(error.code, error)

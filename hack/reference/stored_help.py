@@ -1,4 +1,4 @@
-"""Record the help of each command, so that ``agentworld_node.cli.stored_help`` can print it without the command."""
+"""Record the help of each command, so that ``agentworld_cli.stored_help`` can print it without the command."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import typer
 
-from agentworld_node.cli.stored_help import CONTEXT_SETTINGS
+from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from reference.cli import load_programs, walk
 
 

@@ -9,11 +9,10 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, TypeVar
 
-from agentworld.data_directory import open_data_directory
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
@@ -52,8 +51,6 @@ def read_state(
     options = {"height": height, "genesis-hash": genesis_hash}
     if bucket or place.startswith("s3://"):
         return _read_with_fork_command({"bucket": place, "region": region, **options})
-    if place and Path(place).is_dir():
-        return _read_with_fork_command({"source": place, **options})
 
     async def read() -> FirstState:
         async with open_source(place, token=token, ca_file=ca_file) as source:
@@ -81,7 +78,9 @@ def _has_event_loop() -> bool:
 async def open_source(place: str, *, token: str | None, ca_file: Path | str | None) -> AsyncIterator[WorldSource]:
     """Open a node's address, an archive or a data directory. Raises NotFound if ``place`` is none of these."""
     if bool(place) and await asyncio.to_thread(Path(place).is_dir):
-        async with open_data_directory(place) as directory:
+        from agentworld_node.ledger.offline import DataDirSource  # it needs the extra `node`
+
+        with closing(DataDirSource(Path(place))) as directory:
             yield directory
     elif await asyncio.to_thread(Path(place).is_file):
         with ArchiveSource(Path(place)) as archive:

@@ -1,1 +1,1 @@
-"""The node runtime: storage, networking, process supervision and HTTP around the pure logic of agentworld_core."""
+"""The node runtime: storage, networking and HTTP around the pure logic of agentworld_core."""

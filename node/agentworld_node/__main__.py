@@ -1,5 +1,5 @@
 """Entry point of ``python -m agentworld_node``."""
 
-from agentworld_node.cli import main
+from agentworld_cli import main
 
 main()

@@ -204,14 +204,14 @@ def _commands() -> Forms:
     """Yield each CLI command with its allowed argument counts, and each flag with its allowed values."""
     import typer
 
-    from agentworld_node import cli
+    import agentworld_cli as cli
 
-    for module in pkgutil.walk_packages(cli.__path__, "agentworld_node.cli."):
+    for module in pkgutil.walk_packages(cli.__path__, "agentworld_cli."):
         importlib.import_module(module.name)
-    from agentworld_node.cli import app
+    from agentworld_cli import app
 
     yield from _flags("agentworld", typer.main.get_command(app.app))
-    if plugin := getattr(sys.modules.get("agentworld_node.cli.kubectl.commands"), "plugin", None):
+    if plugin := getattr(sys.modules.get("agentworld_cli.kubectl.commands"), "plugin", None):
         yield from _flags("kubectl agentworld", typer.main.get_command(plugin))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5
 from tests.integration.buckets import SECRET, object_store, serving

@@ -12,7 +12,7 @@ import yaml
 
 from agentworld_control.modules import provenance
 from agentworld_control.modules.build import BuiltModule, decode_build_output
-from agentworld_node.supervisor.module_build import build_source
+from agentworld_supervisor.module_build import build_source
 from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5
 from tests.counter import CODE
 

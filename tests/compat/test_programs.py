@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_cli import main
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.cli import main
 from tests.compat import client
 from tests.compat.conftest import ReleasedWorld
 from tests.compat.observe import Ended, observe, observe_routes

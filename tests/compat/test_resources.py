@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from agentworld_node.supervisor.manifests import read_manifests
+from agentworld_supervisor.manifests import read_manifests
 from tests.archives import extract
 from tests.compat.conftest import RELEASE, RELEASES
 

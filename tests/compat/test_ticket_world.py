@@ -19,8 +19,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
-from agentworld_node.supervisor.ports import free_port
 from agentworld_sandbox import WasmSandbox
+from agentworld_supervisor.ports import free_port
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_4, RELEASE_5, started
 from tests.integration.buckets import SECRET, serving

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.e2e.kube import CHART, SYSTEM, Body, Cluster, wait_until
 from tests.programs import require_program
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.supervisor.world_dir import WorldDir
+from agentworld_supervisor.world_dir import WorldDir
 from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties

@@ -19,15 +19,15 @@ from typing import Any
 
 import yaml
 
+from agentworld_cli.app import NO_ANSWER
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.ids import topic
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_core.signing import sign
-from agentworld_node.cli.app import NO_ANSWER
 from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.world_dir import WorldDir
+from agentworld_supervisor.world_dir import WorldDir
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
 from tests.integration.worlds import CLI, SECONDS, resource

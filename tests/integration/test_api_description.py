@@ -26,8 +26,8 @@ from tests.waiting import until
 
 __all__ = ["package", "project"]  # fixtures
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")
-MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
-PATIENT = "from agentworld_node.cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
+MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_cli import main; main()"
+PATIENT = "from agentworld_cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
 
 
 @contextlib.asynccontextmanager

@@ -19,7 +19,7 @@ from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import decode_value
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.worlds import LocalWorld, resource, run_cli, world
 from tests.js_packages import ROOT
 from tests.prerequisites import needs_nodejs

@@ -11,12 +11,12 @@ import aiohttp
 import pytest
 
 from agentworld_core.errors import AgentWorldError, NotAvailable
-from agentworld_node.supervisor.client import ControlClient
-from agentworld_node.supervisor.control_server import MAX_BODY_BYTES, ControlServer
-from agentworld_node.supervisor.desired import ApplyResult, Outcome
-from agentworld_node.supervisor.lockfile import SupervisorRecord
-from agentworld_node.supervisor.manifests import LoadedManifest, RefusedManifests, parse_documents
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.client import ControlClient
+from agentworld_supervisor.control_server import MAX_BODY_BYTES, ControlServer
+from agentworld_supervisor.desired import ApplyResult, Outcome
+from agentworld_supervisor.lockfile import SupervisorRecord
+from agentworld_supervisor.manifests import LoadedManifest, RefusedManifests, parse_documents
+from agentworld_supervisor.status import WorldState
 from tests.integration.worlds import key, world
 
 STATE = WorldState(world="aurora", world_id="aurora", genesis_hash="ab" * 32, gateway="", data="/data")

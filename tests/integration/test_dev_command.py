@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import segno
 
-from agentworld_node.cli.dev.target import dev_world_dir
-from agentworld_node.cli.local.supervision import clear_world
-from agentworld_node.supervisor.processes import start_time
+from agentworld_cli.dev.target import dev_world_dir
+from agentworld_cli.local.supervision import clear_world
+from agentworld_supervisor.processes import start_time
 from tests.integration.worlds import CLI, run_cli
 from tests.waiting import until
 

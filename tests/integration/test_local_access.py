@@ -16,7 +16,7 @@ from yarl import URL
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ServerCertificate
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.status import WorldState
 from tests.authority import Authority
 from tests.integration.worlds import SECONDS, LocalWorld, run_cli, world
 from tests.waiting import until

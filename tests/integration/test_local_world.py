@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from agentworld_client.keys import generate, save
-from agentworld_node.supervisor.lockfile import is_running
-from agentworld_node.supervisor.ports import LOOPBACK
-from agentworld_node.supervisor.processes import start_time
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.lockfile import is_running
+from agentworld_supervisor.ports import LOOPBACK
+from agentworld_supervisor.processes import start_time
+from agentworld_supervisor.status import WorldState
 from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, resource, run_cli, verify, world
 from tests.waiting import until
 

@@ -14,7 +14,7 @@ import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.supervisor.world_dir import WorldDir
+from agentworld_supervisor.world_dir import WorldDir
 from tests.effort import few_of
 from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, verify, world
 from tests.waiting import until

@@ -222,7 +222,7 @@ async def test_invalid_arguments_are_explained(words, token, silent_gateway, tex
 
 
 def test_missing_mcp_extra_is_reported_with_an_install_hint(silent_gateway):
-    hidden = "import sys; sys.modules['mcp'] = None; from agentworld_node.cli import main; main()"
+    hidden = "import sys; sys.modules['mcp'] = None; from agentworld_cli import main; main()"
     command = [sys.executable, "-c", hidden, "mcp", "-a", "ada", "--gateway", silent_gateway]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (result.returncode, "[mcp]" in result.stderr, "Traceback" in result.stderr) == (1, True, False)

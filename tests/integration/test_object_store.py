@@ -16,7 +16,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, RECIPIENT, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, world
 

@@ -9,7 +9,7 @@ import signal
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
 from tests.waiting import until
 

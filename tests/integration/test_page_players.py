@@ -22,8 +22,8 @@ from agentworld_control.tickets import TicketKey
 from agentworld_core.access import ClientRules, PlayerRules
 from agentworld_core.messages import genesis_module
 from agentworld_core.player_claims import provider_agent_id
-from agentworld_node.supervisor.ports import free_port
 from agentworld_sandbox.scripts import build_script
+from agentworld_supervisor.ports import free_port
 from tests.browser import AWAIT_HANDSHAKES, CONNECTION_PROBLEMS, Chromium, Page, page
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
 from tests.integration.test_page_access import PROMPT, is_visible, sign_in

@@ -12,8 +12,8 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.world.actions import MAX_COORDINATE
-from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_sandbox.scripts import build_script
+from agentworld_supervisor.world_dir import WorldDir
 from tests.browser import Chromium, Firefox, Page, page
 from tests.integration.worlds import LocalWorld, world
 from tests.waiting import until

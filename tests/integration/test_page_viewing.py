@@ -19,11 +19,11 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
+from agentworld_cli.world_view import observe_command
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotAvailable
-from agentworld_node.cli.world_view import observe_command
 from tests.browser import Chromium, page
 from tests.integration.worlds import CLI, LocalWorld, run_cli, world
 from tests.waiting import until

@@ -19,8 +19,8 @@ from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.player_claims import provider_agent_id
-from agentworld_node.supervisor.ports import free_port
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.ports import free_port
+from agentworld_supervisor.status import WorldState
 from tests.authority import Authority
 from tests.integration.worlds import LocalWorld, run_cli, world
 from tests.js_packages import with_packages

@@ -11,7 +11,7 @@ import pyrage
 import yaml
 
 from agentworld_client.bucket.layout import PAGE_ROWS
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, verify, world
 from tests.unit.node.running import get

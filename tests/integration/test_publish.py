@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from release_chart import ROOT, write_chart
 from tests.chart.toolsets import find_toolsets, require
 from tests.programs import require_program

@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 import yaml
 
+from agentworld_cli.dev.target import dev_world_dir
 from agentworld_client.submit import submit_all
-from agentworld_node.cli.dev.target import dev_world_dir
-from agentworld_node.supervisor.ports import LOOPBACK
-from agentworld_node.supervisor.world_dir import WorldDir
+from agentworld_supervisor.ports import LOOPBACK
+from agentworld_supervisor.world_dir import WorldDir
 from tests import readme
 from tests.integration.worlds import SECONDS, LocalWorld, agents, registrations
 from tests.waiting import until

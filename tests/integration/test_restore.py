@@ -22,10 +22,10 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
-from agentworld_node.supervisor.ports import free_port
-from agentworld_node.supervisor.status import WorldState
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
+from agentworld_supervisor.ports import free_port
+from agentworld_supervisor.status import WorldState
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world
 from tests.unit.operator.fake_kube import FakeKube

@@ -24,7 +24,7 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ROLE_LIMIT_HEADER
 from agentworld_node.api.server import OPERATIONS
-from agentworld_node.supervisor.endpoints import find_endpoint
+from agentworld_supervisor.endpoints import find_endpoint
 from tests.browser import Chromium, page
 from tests.integration.blackbox import isolation
 from tests.integration.test_typescript_access import FORBID_POST, run

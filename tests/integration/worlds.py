@@ -23,11 +23,11 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.supervisor.client import ControlClient
-from agentworld_node.supervisor.endpoints import find_endpoint
-from agentworld_node.supervisor.lockfile import find_supervisor
-from agentworld_node.supervisor.processes import start_time
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.client import ControlClient
+from agentworld_supervisor.endpoints import find_endpoint
+from agentworld_supervisor.lockfile import find_supervisor
+from agentworld_supervisor.processes import start_time
+from agentworld_supervisor.status import WorldState
 from tests.waiting import until
 
 SECONDS = 200.0

@@ -1,13 +1,19 @@
 """Fixtures and hooks for all unit tests."""
 
 import asyncio
+import copy
 import fcntl
+import functools
 import os
 import socket
 from collections.abc import Iterator
+from importlib import import_module
 
 import pytest
+import typer.main
+from typer.core import TyperGroup
 
+from agentworld_cli.registry import MODULES
 from tests.unit.virtual import VirtualLoop
 
 
@@ -28,6 +34,27 @@ def silent_address() -> Iterator[str]:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{silent.getsockname()[1]}"
+
+
+@pytest.fixture(scope="session", autouse=True)
+def commands_built_once() -> Iterator[None]:
+    """Build the command tree once per session. ``CliRunner`` would otherwise rebuild it for every invocation."""
+
+    @functools.cache
+    def build_full_group(app: typer.Typer) -> TyperGroup:
+        for name in MODULES.values():
+            import_module(name)
+        return build(app)
+
+    def get_group(app: typer.Typer) -> TyperGroup:
+        group = copy.copy(build_full_group(app))
+        group.params, group.commands = list(group.params), dict(group.commands)  # typer and our group class modify both
+        return group
+
+    build = typer.main.get_group
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(typer.main, "get_group", get_group)
+        yield
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, type[asyncio.AbstractEventLoop]]:

@@ -10,8 +10,8 @@ import pytest
 from agentworld_client.status import AlertsState
 from agentworld_core.consensus.status import ProgressVerdict
 from tests.effort import few_of
-from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, resource
 from tests.unit.operator.harness import running
+from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, resource
 
 SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}
 DEAD = AlertsState(accepted=2, dead=2)

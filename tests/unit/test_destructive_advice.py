@@ -34,7 +34,7 @@ CASES = {
         "test_refused_removal_is_reported_with_a_remedy",
     ),
     "to force the removal, set the annotation": (
-        "node/supervisor/test_desired.py",
+        "supervisor/test_desired.py",
         "test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced",
     ),
     "aw/{world.name} {CONTINUE_AT}": (
@@ -42,7 +42,7 @@ CASES = {
         "test_world_continues_from_older_blocks_only_with_the_continue_at_annotation",
     ),
     "annotation {CONTINUE_AT}": (
-        "node/supervisor/test_reconciler.py",
+        "supervisor/test_reconciler.py",
         "test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height",
     ),
     "patch secret": (
@@ -90,11 +90,11 @@ CASES = {
         "test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything",
     ),
     "to verify all blocks again, delete": (
-        "node/supervisor/test_resumed_restore.py",
+        "supervisor/test_resumed_restore.py",
         "test_verification_resumes_and_a_finished_run_is_not_reused",
     ),
     "agentworld reset": (
-        "node/cli/test_local_worlds.py",
+        "cli/test_local_worlds.py",
         "test_reset_does_not_delete_the_world_of_another_project_unless_named",
     ),
 }

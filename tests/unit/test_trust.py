@@ -229,13 +229,13 @@ KNOWN_SITES = {
     "agentworld_operator/kube.py": 1,
     "agentworld_operator/watches.py": 2,
     # These pass their session to the gateway client.
-    "agentworld_node/supervisor/status_poller.py": 1,
+    "agentworld_supervisor/status_poller.py": 1,
     "agentworld_operator/app.py": 1,
     # These rely on no CA: they are servers, pin a key, or use plain HTTP.
     "agentworld_node/network/handshake.py": 1,
-    "agentworld_node/supervisor/client.py": 1,
-    "agentworld_node/supervisor/share_certificate.py": 1,
-    "agentworld_node/supervisor/share_proxy.py": 1,
+    "agentworld_supervisor/client.py": 1,
+    "agentworld_supervisor/share_certificate.py": 1,
+    "agentworld_supervisor/share_proxy.py": 1,
 }
 
 

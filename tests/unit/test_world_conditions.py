@@ -14,10 +14,10 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from agentworld_node.supervisor.supervisor import Supervisor
-from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
+from agentworld_supervisor.supervisor import Supervisor
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import with_card
+from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, world
 
 FIVE_MINUTES_MS = 300_000
 HEALTHY = ("False", "AsExpected")

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from agentworld_node.supervisor.ports import free_port
 from agentworld_operator.kube import KINDS, OWN_KINDS
+from agentworld_supervisor.ports import free_port
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import running
 from tests.chart.helm import CHART, Helm

@@ -22,7 +22,7 @@ import trio
 from agentworld_node.network.interface import Limits, Network, Peer, PeerUnavailable
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests import waiting
 from tests.integration.network.older import OlderNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork

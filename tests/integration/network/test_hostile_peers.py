@@ -31,7 +31,7 @@ from agentworld_node.network.libp2p import channels, gossip, kademlia
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.libp2p.swarm import tcp_multiaddr
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,

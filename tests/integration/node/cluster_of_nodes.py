@@ -18,7 +18,7 @@ import aiohttp
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.unit.node.material import Material
 from tests.waiting import until
 

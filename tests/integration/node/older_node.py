@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from agentworld_cli import main
 from agentworld_node import node
-from agentworld_node.cli import main
 from tests.integration.network.older import OlderNetwork
 
 if __name__ == "__main__":

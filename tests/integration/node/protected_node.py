@@ -15,7 +15,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.files import write_atomically
 from agentworld_core.access import AccessPolicy, ClientRules, InternalKey, TokenGrant, token_digest
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.authority import Authority
 from tests.integration.node.cluster_of_nodes import CLI, NodeProcess
 from tests.unit.node.material import Material

@@ -23,7 +23,7 @@ from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, InternalKey, ServerCertificate
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant
 from tests.unit.node.material import WORLD, now_ms, peer_id, registrations

@@ -17,7 +17,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.signing import add_signature
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, run_cli
 from tests.unit.node.material import PARAMETERS, WORLD, Material, member, peer_id, registrations, signer
 from tests.waiting import until

@@ -21,7 +21,7 @@ from agentworld_core.messages import PREVOTE, Round
 from agentworld_core.signing import sign
 from agentworld_node.network.interface import Peer, RequestFailed
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, cluster, run_cli
 from tests.unit.node import material
 from tests.unit.node.material import Material, agent, identity, peer_id, registrations, signer

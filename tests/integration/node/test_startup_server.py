@@ -19,7 +19,7 @@ from agentworld_node.access_file import AccessFile
 from agentworld_node.api import startup_server
 from agentworld_node.api.startup_server import StartupServer
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.node.protected_node import INTERNAL_KEY
 from tests.unit.node.material import Material, identity
 from tests.waiting import until, wait_until

@@ -16,7 +16,7 @@ from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player_requests import sign_request
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
-from agentworld_node.supervisor.access_store import read_ticket_key
+from agentworld_supervisor.access_store import read_ticket_key
 from tests.disruptive_player import EXPECTED_REFUSALS, disrupting
 from tests.integration.node.protected_node import TOKENS, ProtectedNode
 from tests.integration.worlds import LocalWorld, resource, world

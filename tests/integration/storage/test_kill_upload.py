@@ -18,10 +18,10 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_cli.bucket_restore import open_restore_job
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_node.cli.bucket_restore import open_restore_job
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.integration.bucket_proxy import BucketProxy, Request
 from tests.integration.buckets import create_uploader, run_until_complete, serving, write_manifests
 from tests.integration.storage.upload_victim import use_small_pages

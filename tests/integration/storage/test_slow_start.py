@@ -20,7 +20,7 @@ pytestmark = pytest.mark.integration
 # Simulates a long history: the batches are small, and the node hangs after it has copied 300 rows.
 SLOW_NODE = """
 import itertools, threading
-from agentworld_node.cli import main
+from agentworld_cli import main
 from agentworld_node.ledger import copy_job
 
 split_content, count = copy_job.split_content, itertools.count()

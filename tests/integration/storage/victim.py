@@ -15,8 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from agentworld_cli import main
 from agentworld_core.messages import PREVOTE, Round
-from agentworld_node.cli import main
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import encode_vote
 from agentworld_node.storage.filesystem import FileSystem

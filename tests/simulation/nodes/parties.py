@@ -42,7 +42,7 @@ from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
 from tests.unit.control.control_planes import Killed, MemoryBackend
 from tests.unit.node.material import WORLD, identity, peer_id, signer
-from tests.unit.node.supervisor.fakes import declared, resource
+from tests.unit.supervisor.fakes import declared, resource
 
 if TYPE_CHECKING:
     from tests.simulation.nodes.machine import Machine

@@ -14,13 +14,13 @@ from typer.testing import CliRunner
 from agentworld.native import NativeScript
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, World
+from agentworld_cli.app import app
 from agentworld_client.description import described_by
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.mcp.tool_schemas import PortableSchema
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.state import FLOATS
-from agentworld_node.cli.app import app
 from agentworld_sandbox.sandbox import WasmSandbox
 from agentworld_sandbox.scripts import build_script
 from tests.unit.client.mcp.tool_subset import assert_portable

@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld.world import RuleFailed, RuleFailedWarning, World
+from agentworld_cli.app import app
 from agentworld_client.errors import VerificationFailed
-from agentworld_node.cli.app import app
 
 pytestmark = pytest.mark.slow
 

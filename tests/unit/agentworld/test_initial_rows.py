@@ -16,9 +16,9 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld.world import World
+from agentworld_cli.app import app
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ledger import fork_state
-from agentworld_node.cli.app import app
 
 pytestmark = pytest.mark.slow
 

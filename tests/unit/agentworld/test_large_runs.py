@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from agentworld import verification, world
 from agentworld.world import RuleFailed, RunDiffers, World
-from agentworld_node.cli.app import app
+from agentworld_cli.app import app
 from tests.unit.agentworld import large_models
 from tests.unit.agentworld.large_models import Model
 

@@ -11,11 +11,11 @@ import agentworld
 from agentworld import testing
 from agentworld.testing import call
 from agentworld.world import RuleFailed, World
+from agentworld_cli.dev.leftovers import find_unused_tables
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.dev.leftovers import find_unused_tables
-from agentworld_node.module_files import ModuleFile
 from agentworld_sandbox.scripts import build_script
+from agentworld_supervisor.module_files import ModuleFile
 
 pytestmark = pytest.mark.slow
 

@@ -18,9 +18,9 @@ from agentworld import Refused
 from agentworld.parameters import Typed, with_parameters
 from agentworld.testing import call
 from agentworld.world import World
+from agentworld_cli.app import app
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.app import app
 
 RULES = """from typing import Annotated
 

@@ -11,6 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld.world import RuleFailed, World
+from agentworld_cli.app import app
 from agentworld_client.description import described_by, description_of
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.json_format import events_document, receipt_document
@@ -26,7 +27,6 @@ from agentworld_client.visibility import (
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.world.events import _APPLY
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_node.cli.app import app
 from agentworld_sandbox.scripts import build_script
 
 pytestmark = pytest.mark.filterwarnings("ignore:a view fails if it changes")

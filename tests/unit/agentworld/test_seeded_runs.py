@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from agentworld.world import World
+from agentworld_cli.genesis_options import genesis_fields
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_node.cli.genesis_options import genesis_fields
 from agentworld_sandbox.sandbox import WasmSandbox
 from tests.unit.core.manifests.samples import manifest
 

@@ -13,11 +13,11 @@ from typer.testing import CliRunner
 
 from agentworld import world as worlds
 from agentworld.world import World
+from agentworld_cli.app import app
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.keys import generate
 from agentworld_client.submit import Agent
 from agentworld_core.errors import AgentWorldError, Unauthorized
-from agentworld_node.cli.app import app
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 ROOT_LABEL = "state root"

@@ -21,7 +21,7 @@ from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken
-from tests.unit.node.cli.commands.test_debug import run_debug
+from tests.unit.cli.commands.test_debug import run_debug
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/getting-started/town-tutorial.md").read_text(encoding="utf-8")

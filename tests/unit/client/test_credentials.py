@@ -11,6 +11,7 @@ import jwt
 import pytest
 from aiohttp import web
 
+from agentworld_cli.suggestions import format_command
 from agentworld_client import credential_lookup, credentials
 from agentworld_client.agent import commit
 from agentworld_client.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialFile, CredentialLookup
@@ -26,7 +27,6 @@ from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
 from agentworld_core.messages import Actions
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.suggestions import format_command
 from tests.authority import Authority
 from tests.unit.client.scripted import hang_up, refusal, scripted
 from tests.unit.core.ledger.chains import Chain

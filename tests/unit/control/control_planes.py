@@ -24,8 +24,8 @@ from agentworld_core.planning.membership import keys_in_use
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.membership.worlds import signer
-from tests.unit.node.supervisor.fakes import Chain, FakeClient, OneMachine, declared
 from tests.unit.operator.harness import Harness
+from tests.unit.supervisor.fakes import Chain, FakeClient, OneMachine, declared
 
 
 class ControlPlane(abc.ABC):

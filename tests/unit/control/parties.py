@@ -21,10 +21,10 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.genesis import build_shared_genesis
 from agentworld_core.signing import unsigned
-from agentworld_node.supervisor.reconciler import WorldReconciler
-from agentworld_node.supervisor.status import WorldState
-from agentworld_node.supervisor.world_dir import UNSIGNED_DIR, WorldDir
-from tests.unit.node.supervisor.fakes import Chain, FakeClient, FakeFleet, FakePoller, OneMachine, declared, resource
+from agentworld_supervisor.reconciler import WorldReconciler
+from agentworld_supervisor.status import WorldState
+from agentworld_supervisor.world_dir import UNSIGNED_DIR, WorldDir
+from tests.unit.supervisor.fakes import Chain, FakeClient, FakeFleet, FakePoller, OneMachine, declared, resource
 
 FOUR = ("ada", "bo", "cy", "di")
 

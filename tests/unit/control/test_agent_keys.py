@@ -22,9 +22,9 @@ from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.world.agent_keys import AGENT_REKEY, KeyRecord, rekey_payload
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.state import AgentRecord
+from tests.unit.cli.test_cli import invoke
 from tests.unit.control.test_module_deployment import FIRST, PATCH, ControlPlane, World, world
 from tests.unit.core.manifests.samples import manifest
-from tests.unit.node.cli.test_cli import invoke
 from tests.unit.node.material import agent, signer
 
 __all__ = ["world"]

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from agentworld_cli.app import FAILED, app
+from agentworld_cli.commands import governance
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft
-from agentworld_node.cli.app import FAILED, app
-from agentworld_node.cli.commands import governance
-from agentworld_node.supervisor.shared_genesis import GenesisExchange
 from agentworld_node.sync.genesis_check import FOUNDING
+from agentworld_supervisor.shared_genesis import GenesisExchange
 from tests.unit.control.founders import Founders
 from tests.waiting import eventually
 

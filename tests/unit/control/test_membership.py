@@ -4,7 +4,7 @@ All scenarios run in memory. Those marked ``on_all_backends`` also run on the su
 their wiring.
 
 The individual decisions are tested in ``tests/unit/core``. Features of a single backend, such as conditions or files,
-are tested in ``tests/unit/operator`` and ``tests/unit/node/supervisor``.
+are tested in ``tests/unit/operator`` and ``tests/unit/supervisor``.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from agentworld_core.messages import Revocation
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_node.supervisor import reconciler
+from agentworld_supervisor import reconciler
 from tests.effort import few_of
 from tests.unit.control.control_planes import ControlPlane, InMemory, Killed, OnKubernetes, OnOneMachine
 from tests.unit.core.membership.worlds import signer
-from tests.unit.node.supervisor.fakes import governance, key, world
+from tests.unit.supervisor.fakes import governance, key, world
 
 HOUR_MS = 3_600_000
 HOURLY: dict[str, Any] = {"rotation": {"overlap": "1h"}}

@@ -17,9 +17,9 @@ from agentworld_control.modules.build import (
     encode_build_output,
     source_hash,
 )
-from agentworld_node.supervisor.module_build import build_source
+from agentworld_supervisor.module_build import build_source
 from tests.counter import CODE, MANIFEST
-from tests.unit.node.cli.test_cli import invoke
+from tests.unit.cli.test_cli import invoke
 
 RULES = b"from agentworld import on\nimport rates\nSIGN = ''\n@on('town.pay')\ndef pay(state, action): pass\n"
 TOWN = {"town.py": RULES, "rates.py": b"BASE = 1\n"}

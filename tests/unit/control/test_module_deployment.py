@@ -13,6 +13,10 @@ from typing import Any
 import pytest
 
 from agentworld.modules import engine
+from agentworld_cli.dev.leftovers import DEV_AGENT_PREFIX
+from agentworld_cli.dev.origins import Origins
+from agentworld_cli.dev.session import DevSession
+from agentworld_cli.formats import Output
 from agentworld_client import keys
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
@@ -31,14 +35,10 @@ from agentworld_core.world.modules import apply
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from agentworld_node.cli.dev.leftovers import DEV_AGENT_PREFIX
-from agentworld_node.cli.dev.origins import Origins
-from agentworld_node.cli.dev.session import DevSession
-from agentworld_node.cli.formats import Output
-from agentworld_node.module_files import ModuleFile
-from agentworld_node.supervisor.module_build import build_source
+from agentworld_supervisor.module_build import build_source
+from agentworld_supervisor.module_files import ModuleFile
 from tests.counter import CODE, MANIFEST
-from tests.unit.node.cli.test_cli import invoke
+from tests.unit.cli.test_cli import invoke
 from tests.unit.node.material import PARAMETERS, Material, agent, next_epoch, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld
 from tests.waiting import eventually

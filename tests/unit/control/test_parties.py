@@ -15,6 +15,8 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
+from agentworld_cli.app import app
+from agentworld_cli.commands import governance
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.party import build_invitation
@@ -28,15 +30,13 @@ from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import build_shared_genesis, check_shared_genesis
 from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_other_parties
 from agentworld_core.signing import add_signature
-from agentworld_node.cli.app import app
-from agentworld_node.cli.commands import governance
 from agentworld_node.config_files import read_peers
-from agentworld_node.supervisor import reconciler
-from agentworld_node.supervisor.manifests import RefusedManifests
+from agentworld_supervisor import reconciler
+from agentworld_supervisor.manifests import RefusedManifests
 from tests.unit.control.parties import FOUR, Party, SharedChain, SharedClient, SharedWorld, governance_of, key_of, party
 from tests.unit.core.membership.worlds import signer
-from tests.unit.node.supervisor.fakes import OneMachine, declared, resource
-from tests.unit.node.supervisor.fakes import world as own_world
+from tests.unit.supervisor.fakes import OneMachine, declared, resource
+from tests.unit.supervisor.fakes import world as own_world
 
 INITIAL_MEMBERS = {f"{name}-0": [1] for name in FOUR}
 SHORT_OVERLAP: dict[str, Any] = {"rotation": {"overlap": "1s"}}

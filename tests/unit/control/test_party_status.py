@@ -10,7 +10,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_node.supervisor.status import WorldState
+from agentworld_supervisor.status import WorldState
 from tests.unit.control.parties import Party, SharedWorld
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
 

@@ -34,7 +34,7 @@ from agentworld_core.world.tree import StateProof, parse_node, verify_proof
 from agentworld_node.api.submission import decode_actions
 from agentworld_node.network.handlers import Reply, error_reply
 from agentworld_node.storage import format_v1
-from agentworld_node.util.yaml_documents import read_documents
+from agentworld_supervisor.yaml_documents import read_documents
 from tests.unit.fuzz.message_checks import message_checks
 from tests.unit.fuzz.modules import module_decoders
 from tests.unit.fuzz.mutate import mutated, mutated_bytes, mutated_tree

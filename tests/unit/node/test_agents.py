@@ -18,7 +18,7 @@ from agentworld_client.keys import load, save
 from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized
 from agentworld_core.messages import Genesis
-from agentworld_node.supervisor.ports import free_port
+from agentworld_supervisor.ports import free_port
 from tests.readme import code_block
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.world.agents import signer

@@ -15,6 +15,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
+from agentworld_cli.commands.store import store_app
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts, WorkPending
 from agentworld_core.consensus.height import draft_proposal, draft_vote
@@ -25,7 +26,6 @@ from agentworld_core.ids import protocol, topic
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import PREVOTE, Round, Vote
 from agentworld_core.signing import sign
-from agentworld_node.cli.commands.store import store_app
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import encode_vote
 from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile

@@ -22,8 +22,8 @@ from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.storage.filesystem import File, sync_tree
-from agentworld_node.supervisor import interfaces
-from agentworld_node.supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
+from agentworld_supervisor import interfaces
+from agentworld_supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
 from tests.prerequisites import needs_linux
 from tests.waiting import eventually
 

@@ -8,11 +8,11 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
+from agentworld_cli.app import app
+from agentworld_cli.formats import Output
+from agentworld_cli.output import print_error
 from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.app import app
-from agentworld_node.cli.formats import Output
-from agentworld_node.cli.output import print_error
 
 LINK = "https://127.0.0.1:1/invite/SECRET.fingerprint"
 WITH_PASSWORD = "http://ada:SECRET@127.0.0.1:1"
@@ -59,7 +59,7 @@ def test_an_error_can_be_printed_by_a_python_without_ssl() -> None:
     program = """
 import sys
 sys.modules["_ssl"] = None
-from agentworld_node.cli.error_handler import guarded
+from agentworld_cli.error_handler import guarded
 guarded(lambda: __import__("ssl"))
 """
     words = [sys.executable, "-c", program]

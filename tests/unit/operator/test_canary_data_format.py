@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_cli import main
+from agentworld_cli.commands.version import version
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.errors import NewerFormat
-from agentworld_node.cli import main
-from agentworld_node.cli.commands.version import version
 from agentworld_node.storage.world_file import FORMAT
 from tests.unit.operator.harness import running
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from agentworld_cli.kubectl.status import build_world_state
 from agentworld_client.status import ActiveModule, FailingRule, Head, NodeStatus
 from agentworld_control.modules.observed import describe_failures, observe_modules
 from agentworld_control.modules.plan import Deployment
-from agentworld_node.cli.kubectl.status import build_world_state
 from agentworld_operator.modules import build, reconcile
 from agentworld_operator.reconcile.poll import fingerprint
 from tests.unit.operator import fake_nodes

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_cli.kubectl.status import build_world_state
 from agentworld_client.util.clock import timestamp
 from agentworld_control.conditions import MAX_MESSAGE_LENGTH, true
-from agentworld_node.cli.kubectl.status import build_world_state
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.kube_nodes import ZONE_LABEL, KubeNode
 from agentworld_operator.reconcile.kube_nodes import MAX_AGE_MS, KubeNodes

@@ -16,9 +16,9 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_node.supervisor.desired import DesiredState
-from agentworld_node.supervisor.restore import RestorePlan, plan_restore
 from agentworld_operator.plan.files import read_genesis
+from agentworld_supervisor.desired import DesiredState
+from agentworld_supervisor.restore import RestorePlan, plan_restore
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.buckets import (
     BACKUP,

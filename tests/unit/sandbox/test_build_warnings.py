@@ -16,7 +16,7 @@ from agentworld.world import World
 from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS, BuildWarning, limit_warnings
 from agentworld_control.modules.build import build_arguments, decode_build_output
 from agentworld_sandbox.scripts import build_script
-from tests.unit.node.cli.test_cli import invoke
+from tests.unit.cli.test_cli import invoke
 
 pytestmark = pytest.mark.slow
 

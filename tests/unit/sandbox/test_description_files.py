@@ -15,10 +15,10 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_node.module_files import dependency_files, read_module
 from agentworld_sandbox.scripts import build_script
+from agentworld_supervisor.module_files import dependency_files, read_module
 from tests.described import HARBOUR
-from tests.unit.node.cli.test_cli import invoke
+from tests.unit.cli.test_cli import invoke
 
 FOLDER = Path(__file__).parents[3] / "examples/modules/typescript"
 CODE = (FOLDER / "purse.wasm").read_bytes()

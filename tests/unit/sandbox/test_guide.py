@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_cli import json_values
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules import sandbox as structure
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallLimits, ModuleCall
-from agentworld_node.cli import json_values
 from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.wat import module, run
 

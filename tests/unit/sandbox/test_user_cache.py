@@ -28,7 +28,7 @@ if sys.argv[1] == "world":
     world.agent("ada").act("lake.fish", fish=1)
     world.export("run.tar")
 else:
-    from agentworld_node.cli import main
+    from agentworld_cli import main
     main()
 """
 

@@ -11,12 +11,12 @@ from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
+from agentworld_cli.app import NOT_VERIFIED, app
 from agentworld_client.audit import state_summary
 from agentworld_client.audit.state_summary import differing_parts
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.world.tree import Tree
-from agentworld_node.cli.app import NOT_VERIFIED, app
 
 
 def parts(one: dict[str, Any], other: dict[str, Any], most: int = 5) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import pytest
 from aiohttp import web
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_cli.verification import print_verification_report
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
@@ -20,7 +21,6 @@ from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import BlockBundle, Blocks, Genesis, WorldHeadAnnounce
 from agentworld_core.world import agent_keys
 from agentworld_core.world.kernel import StepRun
-from agentworld_node.cli.verification import print_verification_report
 from tests.unit.client.scripted import ScriptedGateway, refusal, scripted
 from tests.unit.core.ledger.chains import (
     PARAMETERS,

@@ -11,6 +11,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_cli.app import app
 from agentworld_core.alerts.rules import CRITICAL, WARN, Alert
 from agentworld_core.codec import encode
 from agentworld_core.errors import Unsupported
@@ -18,7 +19,6 @@ from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.signing import add_signature
 from agentworld_node.alerts.findings import AT_RISK_SECONDS
-from agentworld_node.cli.app import app
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.node.material import PARAMETERS, WORLD, Material, now_ms, signer
 from tests.unit.node.running import MemoryWorld, get, memory_world

@@ -18,8 +18,8 @@ from agentworld_core.codec import decode_value, encode
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_node.access_file import AccessFile
 from agentworld_node.node import Node
-from agentworld_node.supervisor.ports import free_port
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
+from agentworld_supervisor.ports import free_port
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS
 from tests.socket_proxy import socket_proxy
 from tests.unit.client.governing import assign_key

@@ -21,7 +21,7 @@ from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api import action_socket, budget, connections, guard
 from agentworld_node.ledger import ledger
-from agentworld_node.supervisor.share_proxy import ShareProxy
+from agentworld_supervisor.share_proxy import ShareProxy
 from tests.unit.node.api.routes import HANDSHAKE, ROUTES, ask_over, masked_frame
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent

@@ -15,9 +15,9 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_cli.app import FAILED, NO_ANSWER, app
+from agentworld_cli.commands import consensus
 from agentworld_node.api import status
-from agentworld_node.cli.app import FAILED, NO_ANSWER, app
-from agentworld_node.cli.commands import consensus
 from agentworld_node.consensus import progress as progress_module
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.running import MemoryWorld, get, memory_world

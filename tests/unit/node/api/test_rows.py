@@ -13,10 +13,10 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
+from agentworld_cli.app import app
 from agentworld_client import description
 from agentworld_client.audit.inspector import Inspector
 from agentworld_core.messages import genesis_module
-from agentworld_node.cli.app import app
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox.scripts import build_script
 from tests.prerequisites import needs_nodejs

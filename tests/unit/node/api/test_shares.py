@@ -35,8 +35,8 @@ from agentworld_node.api.screening import uses_objects
 from agentworld_node.api.server import LIMITS
 from agentworld_node.api.shares import GUEST_HEADER, GUEST_SOURCE_ADDRESS, Share, share_of
 from agentworld_node.metrics import Metrics
-from agentworld_node.supervisor.share_proxy import ShareProxy
 from agentworld_sandbox import WasmSandbox
+from agentworld_supervisor.share_proxy import ShareProxy
 from tests.prerequisites import needs_linux
 from tests.unit.node.api.test_rate_limits import clock, posted
 from tests.unit.node.material import PARAMETERS, WORLD, Agent, Material, agent, registrations, signer

@@ -16,7 +16,7 @@ from yarl import URL
 
 from agentworld_node.api import limits
 from agentworld_node.api.limits import StalledReaderMonitor, while_serving
-from agentworld_node.supervisor.share_certificate import server_context
+from agentworld_supervisor.share_certificate import server_context
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_cli.node_status import status_answer
 from agentworld_core.ordering.mempool import agent_source
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from agentworld_node.cli.node_status import status_answer
 from tests.unit.core.ledger.costly import MODULES, CostlySandbox
 from tests.unit.node.material import PARAMETERS, Material, agent
 from tests.unit.node.running import get, memory_world

@@ -14,13 +14,13 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_cli.app import FAILED, app
 from agentworld_client.errors import GatewayError
 from agentworld_client.keys import save
 from agentworld_core.ids import topic
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.signing import add_signature
-from agentworld_node.cli.app import FAILED, app
 from agentworld_node.lease import handover
 from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer

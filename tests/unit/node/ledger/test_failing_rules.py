@@ -21,7 +21,7 @@ from agentworld_core.messages import genesis_module
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_node.ledger import failing_rules
 from agentworld_node.ledger.failing_rules import ACTION, BEAT, EVENT, FailingRules, Failure
-from agentworld_node.supervisor.module_build import build_source
+from agentworld_supervisor.module_build import build_source
 from tests.unit.node.material import PARAMETERS, Material, agent, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, get, memory_world
 from tests.waiting import eventually

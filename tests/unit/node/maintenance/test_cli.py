@@ -11,8 +11,8 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_cli.app import FAILED, NOT_VERIFIED, USAGE, app
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_node.cli.app import FAILED, NOT_VERIFIED, USAGE, app
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import DataDirLocked
 from agentworld_node.storage.world_file import WorldFile

@@ -12,13 +12,13 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
+from agentworld_cli.app import FAILED, NOT_VERIFIED, app
+from agentworld_cli.commands import evidence as evidence_commands
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import MAX_PROOFS_PER_VALIDATOR, evidence_id
 from agentworld_core.ids import protocol, topic
 from agentworld_core.messages import Equivocation
 from agentworld_core.set_reconciliation import CompareSet
-from agentworld_node.cli.app import FAILED, NOT_VERIFIED, app
-from agentworld_node.cli.commands import evidence as evidence_commands
 from agentworld_node.ledger.records import EVIDENCE
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import signed_set

@@ -20,9 +20,9 @@ from agentworld_core.signing import add_signature, unsigned
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.ledger.data_dir import VOTES
 from agentworld_node.network.interface import Peer
-from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
 from agentworld_node.sync import genesis_check, peer_discovery
 from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
+from agentworld_supervisor.genesis_replacement import set_aside_genesis_data
 from tests.memory_network import MemoryHub
 from tests.unit.control.founders import Founders
 from tests.unit.control.parties import SharedPoller, SharedWorld

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from agentworld_cli.app import FAILED, app
 from agentworld_core.errors import Unsupported
-from agentworld_node.cli.app import FAILED, app
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.supervisor.world_dir import WorldDir
 from agentworld_node.util.interpreter import check_interpreter
+from agentworld_supervisor.world_dir import WorldDir
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def run_python(code: str, *words: object) -> subprocess.CompletedProcess[str]:
 def test_a_missing_module_names_its_library(
     tmp_path: Path, module: str, library: str, command: tuple[str, ...]
 ) -> None:
-    code = f"import sys; sys.modules[{module!r}] = None; from agentworld_node.cli import main; main()"
+    code = f"import sys; sys.modules[{module!r}] = None; from agentworld_cli import main; main()"
     done = run_python(code, *command, tmp_path)
     assert (done.returncode, "Traceback" in done.stderr) == (1, False)
     assert library in " ".join(done.stderr.split())

@@ -59,7 +59,7 @@ def test_only_a_node_without_a_lasting_user_cache_compiles_into_its_data_directo
 def test_importing_the_node_does_not_import_optional_dependencies() -> None:
     program = """
 import sys
-import agentworld_node.api.server, agentworld_node.cli.foreground, agentworld_node.util.lazy_sandbox
+import agentworld_node.api.server, agentworld_cli.foreground, agentworld_node.util.lazy_sandbox
 print(*sys.modules)
 """
     command = [sys.executable, "-c", program]

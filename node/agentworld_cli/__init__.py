@@ -1,0 +1,75 @@
+"""The command-line programs ``agentworld`` and ``kubectl agentworld``.
+
+This module has their entry points. ``app`` builds the root command, ``registry`` lists the commands, and ``commands``
+has one module for each. The plugin is in ``kubectl``. The other modules, and the packages ``dev``, ``governance`` and
+``local``, are shared helpers, which never import from ``commands``.
+"""
+
+import os
+import sys
+
+
+def main(name: str = "agentworld") -> None:
+    """Run the program ``name``, or print which packages to install if its dependencies are missing."""
+    try:
+        _main(name)
+    except KeyboardInterrupt:
+        sys.exit(130)  # Interrupted before a command started.
+    except ImportError as error:  # Raised before the commands' error handler was installed.
+        from agentworld_node.util.interpreter import explain_import_error
+
+        if (explained := explain_import_error(error)) is None:
+            raise
+        sys.exit(f"error ({explained.code}) {explained}")
+    except SystemExit as system_exit:
+        if "obstore" in sys.modules and isinstance(system_exit.code, int):
+            # A thread of obstore aborts the process if it runs during interpreter shutdown, so we skip the shutdown.
+            sys.stdout.flush()
+            os._exit(system_exit.code)
+        raise
+
+
+def kubectl_plugin() -> None:
+    """Run ``kubectl agentworld``."""
+    main("kubectl agentworld")
+
+
+def _main(name: str) -> None:
+    # The imports are inside this function, so that ``main`` also handles Ctrl-C during them without a traceback.
+    import gc
+    import io
+    import signal
+
+    from agentworld_client.util.extras import need_extra
+
+    # Imported objects live until exit. With the default threshold of 700, scanning them takes a tenth of the run time.
+    gc.set_threshold(30_000)
+    if os.getpid() == 1:
+        # The kernel ignores signals to PID 1 (as in a container) that have no handler. A node later installs its own
+        # handler for a clean shutdown.
+        signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
+    # A stream is None if the shell has closed it, as in `agentworld up >&-`.
+    sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - open until exit
+    sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            # Escape characters that the terminal's encoding lacks, instead of failing.
+            stream.reconfigure(errors="backslashreplace")
+    need_extra("node", "typer", "rich", "wasmtime")
+    if name == "agentworld" and sys.argv[1:2] == ["node"]:
+        from agentworld_cli.foreground import try_run_node_directly
+
+        if try_run_node_directly(sys.argv[1:]):
+            return
+    from agentworld_cli.app import main as run
+    from agentworld_cli.error_handler import guarded
+    from agentworld_cli.stored_help import find_help
+
+    if (help_text := find_help(name, sys.argv[1:])) is not None:
+        guarded(lambda: sys.stdout.write(f"{help_text}\n"))
+    elif name == "agentworld":
+        run()
+    else:
+        from agentworld_cli.kubectl.commands import plugin
+
+        run(plugin)

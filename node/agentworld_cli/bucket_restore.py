@@ -1,0 +1,261 @@
+"""Restore of a world from its bucket, for ``agentworld restore`` and ``kubectl agentworld restore``.
+
+``agentworld fork`` and ``agentworld verify`` also open buckets through this module.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from rich.text import Text
+
+from agentworld_cli.output import errors
+from agentworld_cli.progress import progress_bar
+from agentworld_cli.verification import new_sandbox
+from agentworld_client.audit.verifier import VerificationReport
+from agentworld_client.bucket.object_store import open_store
+from agentworld_client.bucket.source import BucketSource, find_genesis
+from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
+from agentworld_client.util.ca_bundle import parse_ca_bundle
+from agentworld_client.util.input_files import read_file
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.delivery_spec import SecretName
+from agentworld_core.manifests.fields import InvalidManifest, read_spec
+from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.text_input import decode_text
+from agentworld_supervisor.manifests import ca_bundle_in, documents_in, secret_entries
+from agentworld_supervisor.restore import RestorePlan, build_restore_manifests, plan_restore, restore_world
+
+_CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
+_CREDENTIALS_REMEDY = "use -f to pass a Secret that contains accessKeyId and secretAccessKey"
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestoreJob:
+    """A pending restore: the open bucket, the restore plan, and the manifests and credentials that the user gave."""
+
+    source: BucketSource
+    plan: RestorePlan
+    store_spec: ObjectStoreSpec
+    documents: Sequence[tuple[str, object]]
+    credentials: Mapping[str, bytes]
+    genesis_hash: str | None
+
+    async def manifests(self, *, keys: Path | None, new_keys: bool) -> list[dict[str, Any]]:
+        """Verify the blocks in the bucket, and return the manifests that resume the world in a Kubernetes cluster.
+
+        Secrets that the user gave replace generated Secrets of the same name.
+        """
+        own_store = self.plan.world.spec.storage.object_store
+        if not (self.store_spec.has_credentials or (own_store and own_store.uses_workload_identity)):
+            raise InvalidField(
+                "no bucket credentials were provided for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY
+            )
+        with progress_bar("verifying") as advance:
+            generated = await build_restore_manifests(
+                self.source,
+                self.plan,
+                location=self.store_spec,
+                keys=keys,
+                new_keys=new_keys,
+                trusted_genesis=self.genesis_hash,
+                progress=advance,
+            )
+        await _warn_if_bucket_grew(self.source, self.plan)
+        user_secrets = [
+            document for _, document in self.documents if isinstance(document, dict) and secret_entries(document)
+        ]
+        user_secret_names = [(document.get("metadata") or {}).get("name") for document in user_secrets]
+        return [
+            *user_secrets,
+            *(item for _, item in self.documents if isinstance(item, dict) and ca_bundle_in(item, self.plan.world)),
+            *(
+                item
+                for item in generated
+                if item["kind"] != "Secret" or item["metadata"]["name"] not in user_secret_names
+            ),
+        ]
+
+    async def into(self, world_dir: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
+        """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
+        store_spec = self.plan.world.spec.storage.object_store
+        entries = store_spec.secrets if store_spec and self.credentials else ()
+        bucket_secrets = {entry.file_name: self.credentials[entry.key] for entry in entries}
+        if self.plan.world.spec.trust.entry and CA_BUNDLE_FILE not in self.plan.manifest_set.secrets:
+            _warn(f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest")
+        with progress_bar("restoring") as advance:
+            report = await restore_world(
+                self.source,
+                self.plan,
+                world_dir,
+                keys=keys,
+                new_keys=new_keys,
+                secrets={**self.plan.manifest_set.secrets, **bucket_secrets},
+                trusted_genesis=self.genesis_hash,
+                sandbox=new_sandbox(),
+                progress=advance,
+            )
+        await _warn_if_bucket_grew(self.source, self.plan)
+        return report
+
+
+@asynccontextmanager
+async def open_restore_job(
+    bucket: str | None,
+    filename: list[Path] | None,
+    identity: Path | None,
+    *,
+    height: int | None,
+    region: str,
+    genesis_hash: str | None,
+) -> AsyncIterator[RestoreJob]:
+    """Open a world's backup bucket, plan its restore, and yield the job.
+
+    ``bucket`` is the bucket's URL, and ``filename`` lists the user's manifest files. ``identity`` is the file with the
+    age key that decrypts the backup of the world's keys. ``height`` is the block to restore to, or None for the newest.
+    """
+    documents = documents_in(filename or [])
+    identity_text = (
+        None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
+    )
+    async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, store_spec):
+        restore_plan = await plan_restore(source, documents, height=height, identity=identity_text)
+        point = restore_plan.restore_point
+        for warning in point.ignored:
+            _warn(warning)
+        yield RestoreJob(
+            source=source.ending_at(point.height) if point.is_past else source,
+            plan=restore_plan,
+            store_spec=store_spec,
+            documents=documents,
+            credentials=_find_credentials(documents)[1],
+            genesis_hash=genesis_hash,
+        )
+
+
+@asynccontextmanager
+async def open_bucket(
+    bucket: str | None, documents: Sequence[tuple[str, object]], *, region: str, genesis_hash: str | None
+) -> AsyncIterator[tuple[BucketSource, ObjectStoreSpec]]:
+    """Open a world's bucket, and yield it as a source of blocks together with its object store settings.
+
+    The location is the URL ``bucket``, or else comes from the World in ``documents``. The credentials come from a
+    Secret in ``documents`` or from the environment. Without ``genesis_hash``, a warning asks the user to check the
+    genesis.
+    """
+    store, world_id = _parse_bucket_url(bucket, region) if bucket else _bucket_from_manifests(documents)
+    secret_name, credentials = _find_credentials(documents)
+    # The command uses the credentials of its user, which may be of another kind than those of the nodes.
+    if credentials:
+        store = dataclasses.replace(store, credentials="Secret", secret_ref=SecretName(name="bucket"))
+    else:
+        store = dataclasses.replace(store, credentials="WorkloadIdentity", secret_ref=None)
+    with open_store(
+        store, lambda entry: credentials[entry.key], world_id, ca_bundle=_find_ca_bundle(documents)
+    ) as objects:
+        genesis_id = await find_genesis(objects, genesis_hash)
+        if genesis_hash is None:
+            _warn(
+                "anyone with write access to the bucket could have replaced the world in it. Compare its genesis hash,"
+                f" {genesis_id}, with the hash that you expect, or pass the expected hash with --genesis-hash"
+            )
+        yield (
+            BucketSource(objects, genesis_id),
+            dataclasses.replace(store, secret_ref=SecretName(name=secret_name) if secret_name else None),
+        )
+
+
+async def _warn_if_bucket_grew(source: BucketSource, restore_plan: RestorePlan) -> None:
+    """Warn if the bucket gained blocks during the restore, which means that the original world is still running."""
+    tip = await source.tip()
+    if tip is not None and tip.height > restore_plan.restore_point.height and not restore_plan.restore_point.is_past:
+        _warn(
+            f"the bucket has grown to block {tip.height}, so the original world is still running. Stop it and restore"
+            " again before you start the restored world. If both copies run, their histories will diverge"
+        )
+
+
+def _warn(message: str) -> None:
+    errors.print(Text.assemble(("warning", "yellow"), f" {message}"))
+
+
+def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
+    """Parse an ``s3://`` or HTTP(S) bucket URL into the object store settings and the world ID.
+
+    The path may be percent-encoded, as when it is copied from a browser.
+    """
+    parts = urlsplit(url)
+    path = [unquote(part) for part in parts.path.split("/") if part]
+    if parts.scheme == "s3":
+        path = [parts.netloc, *path]
+    if parts.scheme not in ("s3", "http", "https") or len(path) < 2:
+        remedy = "use the form https://HOST/BUCKET/PREFIX/WORLD or s3://BUCKET/PREFIX/WORLD"
+        raise InvalidField("is not the URL of a world in a bucket", field="BUCKET", value=url, remedy=remedy)
+    endpoint = f"{parts.scheme}://{parts.netloc}"
+    if parts.scheme == "s3":
+        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
+        region = region or os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or ""
+    fields = {"bucket": path[0], "endpoint": endpoint, "region": region, "prefix": "/".join(path[1:-1])}
+    try:
+        store = read_spec(ObjectStoreSpec, fields)
+    except InvalidManifest as error:
+        raise error.violations[0] from None
+    return dataclasses.replace(store, secret_ref=SecretName(name="bucket")), path[-1]
+
+
+def _bucket_from_manifests(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
+    """Return the object store settings and world ID of the World in ``documents``, or raise InvalidField."""
+    for world in _worlds_in(documents):
+        if world.spec.storage.object_store is not None:
+            return world.spec.storage.object_store, world.spec.world_id
+    remedy = "specify the bucket URL, or use -f to pass a World manifest that sets spec.storage.objectStore"
+    raise InvalidField("is required", field="BUCKET", remedy=remedy)
+
+
+def _worlds_in(documents: Sequence[tuple[str, object]]) -> list[World]:
+    manifests = [item for _, item in documents if isinstance(item, dict) and item.get("kind") == "World"]
+    return [world for world in map(parse_manifest, manifests) if isinstance(world, World)]
+
+
+def _find_ca_bundle(documents: Sequence[tuple[str, object]]) -> str:
+    """Return the certificates of the World's CA bundle in ``documents``, and of the file in AWS_CA_BUNDLE."""
+    worlds = [world for world in _worlds_in(documents) if world.spec.trust.entry]
+    bundle = "".join(ca_bundle_in(document, world) for world in worlds for _, document in documents)
+    if path := os.environ.get("AWS_CA_BUNDLE"):
+        bundle += parse_ca_bundle(read_file(Path(path), field="AWS_CA_BUNDLE"), "AWS_CA_BUNDLE")
+    if worlds and not bundle:
+        _warn(f"only the system's CAs are trusted. Use -f to pass the ConfigMap of {CA_BUNDLE_FIELD}")
+    return bundle
+
+
+def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
+    """Return the name and entries of the first Secret in ``documents`` that contains bucket credentials.
+
+    Without such a Secret, return an empty name and the values of the standard AWS environment variables. Temporary
+    credentials (with a session token) are not accepted, because the restored world keeps using them. The entries are
+    empty if the environment has only a workload identity. Raises InvalidField if there are no credentials.
+    """
+    for _, document in documents:
+        entries = secret_entries(document)
+        if isinstance(document, dict) and _CREDENTIAL_VARIABLES.keys() <= entries.keys():
+            return str((document.get("metadata") or {}).get("name") or "bucket"), entries
+    from_environment = {key: os.environ.get(name, "").encode() for key, name in _CREDENTIAL_VARIABLES.items()}
+    if all(from_environment.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
+        return "", from_environment
+    if os.environ.get(ROLE_VARIABLE) or os.environ.get(FILE_VARIABLE):
+        return "", {}
+    raise InvalidField(
+        "no bucket credentials were found (temporary credentials with AWS_SESSION_TOKEN are not supported)",
+        field="--file",
+        remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}, or for workload"
+        f" identity {ROLE_VARIABLE} and {FILE_VARIABLE}",
+    )

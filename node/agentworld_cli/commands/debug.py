@@ -1,0 +1,239 @@
+"""The ``agentworld debug`` command."""
+
+from __future__ import annotations
+
+import bdb
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld.debugging.block import rerun_target
+from agentworld.debugging.history import find_step, rerun_range
+from agentworld.debugging.local_rules import LocalRules
+from agentworld.debugging.observing import Observer
+from agentworld.debugging.results import Rerun
+from agentworld.debugging.summary import RangeSummary
+from agentworld_cli.app import DIFFERENT, INTERRUPTED, NOTHING_CHECKED, Answer, app, command
+from agentworld_cli.debug.report import describe_file, print_difference, print_rerun
+from agentworld_cli.debug.target import FIELD, parse_target, resolve_target
+from agentworld_cli.debug.terminal import lend_terminal
+from agentworld_cli.dev.target import DEV_WORLDS_DIR
+from agentworld_cli.formats import Output, print_line
+from agentworld_cli.local_worlds import default_base_dir, project_world, rule_files_of, world_dir_for_gateway
+from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, OutputOption, Settings, SourceOption
+from agentworld_cli.output import errors
+from agentworld_cli.progress import progress_bar
+from agentworld_cli.world_sources import open_source
+from agentworld_client.audit.checkpoint import is_missing
+from agentworld_client.audit.history import state_at
+from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.description import description_of
+from agentworld_client.errors import GatewayError
+from agentworld_client.source import WorldSource
+from agentworld_core.access import PLAYER_ROLE
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.messages import Genesis
+from agentworld_core.terminal import printable
+from agentworld_core.world.tree import Tree
+from agentworld_sandbox.scripts import module_id_of
+from agentworld_supervisor.module_files import parse_parameters
+
+MAX_LISTED = 1_000
+"""The number of differences that are kept in memory and listed. All are counted."""
+
+_FILE_REMEDY = "add the file with the rules, such as town.py, to the command"
+
+
+@command(app)
+async def debug(
+    context: typer.Context,
+    target: Annotated[
+        str | None,
+        typer.Argument(
+            metavar=FIELD,
+            help="An action's ID, or the height of a beat. In the last 10,000 blocks, the first 8 digits of an ID are"
+            " enough. Omit this argument with --from or --to.",
+        ),
+    ] = None,
+    files: Annotated[
+        list[Path] | None,
+        typer.Argument(
+            metavar="FILE...",
+            help="Rules to run in place of the modules with the same names. Default: the files of a development world.",
+        ),
+    ] = None,
+    *,
+    post_mortem: Annotated[bool, typer.Option("--pdb", help="Start pdb where a rule raises an exception.")] = False,
+    start: Annotated[int | None, typer.Option("--from", min=1, help="First height of a range. Default: 1.")] = None,
+    up_to: Annotated[
+        int | None, typer.Option("--to", min=1, help="Last height of a range. Default: the latest.")
+    ] = None,
+    settings: Settings = None,
+    genesis_hash: GenesisHash = None,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+    output: OutputOption = Output.table,
+) -> Answer:
+    """Run a recorded action or beat again, with its state, payload, time and random numbers.
+
+    The command shows the prints, the result or traceback, the events and the changed rows, and compares the outcome
+    with the recorded one. The world does not change. Your files run in this process, without a sandbox, so breakpoint()
+    and debuggers work. All other modules run in the sandbox. With -o json, prints and pdb use standard error.
+
+    The outcome always comes from a run in the sandbox, so changing a variable in pdb does not affect it. New migrations
+    convert the recorded state before each call, which is slow for large tables. Prints are cut after 65,536 characters.
+
+    With --from or --to, the command lists the actions and beats whose outcome the files would change, up to 1,000. Each
+    runs in the sandbox, from its recorded state.
+
+    Exit codes: 0 if the action or beat ran, whatever its outcome, or if no outcome in the range changes; 5 if one
+    changes; 6 if nothing in the range calls these rules; 1 to 4 for errors, as in other commands.
+
+    Examples:
+        agentworld debug 3f9a61c2 --pdb
+        agentworld debug 120 town.py --source world.tar
+        agentworld debug --from 1 town.py --set TAX=20
+    """
+    files, digits = files or [], None
+    if start is not None or up_to is not None:
+        files = [Path(target), *files] if target else files
+        _check_range(context, files, first=start or 1, last=up_to, post_mortem=post_mortem)
+    elif target is None:
+        context.fail("Give an action's ID, the height of a beat, or a range such as --from 1.")
+    else:
+        digits = parse_target(target)
+    location, dev_files = (source, []) if source else _choose_world(context, gateway)
+    async with open_source(location) as world:
+        genesis = await _read_genesis(world, genesis_hash)
+        latest = 0 if (tip := await world.tip()) is None else tip.height
+        if digits is None:
+            if dev_files and not files:
+                files = _select_active(dev_files, await state_at(world, genesis, latest))
+            rules = _load_rules(files, settings, is_required=True)
+            return await _check_history(world, genesis, rules=rules, first=start or 1, last=up_to or latest)
+        rules = _load_rules(files, settings) if files else LocalRules()  # Report a wrong file before the long part.
+        call = await resolve_target(world, digits, latest=latest)
+        with progress_bar("rebuilding the state") as advance, _explain_missing_history():
+            step = await find_step(world, genesis, call, progress=advance)
+    if not files:
+        rules = _load_rules(_select_active(dev_files, step.before), settings, is_required=post_mortem)
+    try:
+        with lend_terminal(sys.stderr if output is Output.json else sys.stdout):
+            observer = Observer(interactive=True, on_error=_start_pdb if post_mortem else None)
+            run = rerun_target(step, rules, target=call, observer=observer)
+    except bdb.BdbQuit:
+        errors.print("the debugger ended before the rule did; PYTHONBREAKPOINT=0 skips breakpoints")
+        raise typer.Exit(INTERRUPTED) from None
+    return Answer(run.as_dict(), lambda: _print_with_hints(run, post_mortem=post_mortem))
+
+
+def _load_rules(files: list[Path], settings: list[str] | None, *, is_required: bool = False) -> LocalRules:
+    if not files and (is_required or settings):
+        raise InvalidField("is required, because no file is known for this world", field="FILE", remedy=_FILE_REMEDY)
+    by_file = parse_parameters(files, settings).values()
+    return LocalRules(files, parameters={name: value for values in by_file for name, value in values.items()})
+
+
+def _check_range(context: typer.Context, files: list[Path], *, first: int, last: int | None, post_mortem: bool) -> None:
+    if post_mortem:
+        context.fail("--pdb needs one action or beat. Omit --from and --to.")
+    if last is not None and last < first:
+        context.fail("--to must not be less than --from.")
+    if files and not files[0].suffix and not files[0].exists():
+        context.fail("With --from or --to, give only files, and no action or height.")
+
+
+def _choose_world(context: typer.Context, gateway: str) -> tuple[str, list[Path]]:
+    """Return the location of the world, and its files if it is one of this user's development worlds."""
+    is_default = getattr(context.get_parameter_source("gateway"), "name", "") == "DEFAULT"
+    project = project_world() if is_default else None
+    location, world_dir = gateway, world_dir_for_gateway(gateway)
+    if project is not None and not project.running:
+        location, world_dir = str(project.folder), project.folder
+    # Any other directory may be a copy from another person, who could name any file on this machine in it.
+    if world_dir is None or world_dir.resolve().parent != (default_base_dir() / DEV_WORLDS_DIR).resolve():
+        return location, []
+    return location, rule_files_of(world_dir)
+
+
+async def _read_genesis(world: WorldSource, trusted_hash: str | None) -> Genesis:
+    try:
+        return await check_trusted(world, trusted_hash)
+    except GatewayError as denial:
+        if denial.reason == PLAYER_ROLE:
+            denial.message = "debugging reads the whole state, including the secrets that a player may not see"
+            denial.remedy = "use a token that may read the whole world, or send the action's ID to the world's owner"
+        raise
+
+
+@contextmanager
+def _explain_missing_history() -> Iterator[None]:
+    """Add a remedy if a source lacks an action or a block, which can be older than the one that the user has named."""
+    try:
+        yield
+    except AgentWorldError as error:
+        if is_missing(error):
+            cause = "debugging needs all blocks since an earlier snapshot, and nodes can prune them"
+            if error.field == "action_id":
+                cause = "the action may belong to another world, or its block may be pruned"
+            error.remedy = f"{cause}. Use --source with an archive or a data directory that has this history"
+        raise
+
+
+def _select_active(files: list[Path], state: Tree) -> list[Path]:
+    """Return the latest file of each active module. ``dev`` also remembers the files of earlier and later modules."""
+    active = description_of(state)["modules"]
+    by_module = {module_id_of(file.name): file for file in reversed(files)}
+    return [file for module_id, file in by_module.items() if module_id in active]
+
+
+def _start_pdb(error: BaseException) -> None:
+    import pdb  # noqa: T100 - imported late, because an editor's debugger does not need it
+
+    print_line(f"{type(error).__name__}: {error}")
+    pdb.post_mortem(error.__traceback__)
+
+
+def _print_with_hints(run: Rerun, *, post_mortem: bool) -> None:
+    print_rerun(run)
+    if not run.files:
+        print_line(f"\nThe deployed code ran in the sandbox. For prints and breakpoints, {_FILE_REMEDY}.")
+    elif post_mortem and run.error is None:
+        print_line("\npdb did not start, because your files raised no exception. To stop in a rule, add breakpoint().")
+
+
+async def _check_history(world: WorldSource, genesis: Genesis, *, rules: LocalRules, first: int, last: int) -> Answer:
+    """Run a range of blocks again, and return the differences as the command's result."""
+    summary = RangeSummary(MAX_LISTED)
+    with progress_bar("checking") as advance, _explain_missing_history():
+        async for run in rerun_range(world, genesis, rules, first=first, last=last, progress=advance):
+            summary.add(run)
+    checked, changed, listed = summary.checked, summary.changed, summary.changes
+    notes = [note for _, file in summary.files for note in rules.notes[file]]
+    notes = list(dict.fromkeys(notes + [note for run in listed for note in run.notes]))
+    notes = [note for note in notes if not any(other.startswith(f"{note};") for other in notes)]
+
+    def print_text() -> None:
+        for run in listed:
+            print_difference(run)
+        if changed > len(listed):
+            print_line(f"and {changed - len(listed)} more, from block {listed[-1].height} on")
+        for note in notes:
+            print_line(printable(f"note: {note}"))
+        has_deployments = len({height for height, _ in summary.files}) > 1
+        for height, file in summary.files:
+            print_line((f"from block {height}: " if has_deployments else "") + describe_file(file))
+        if checked:
+            print_line(f"{changed} of {checked} actions and beats in blocks {first} to {last} would change")
+        else:
+            print_line(f"nothing was checked: no action or beat in blocks {first} to {last} calls these rules")
+
+    document: dict[str, Any] = {"from": first, "to": last, "checked": checked, "changed": changed, "notes": notes}
+    document["changes"] = [run.as_dict() for run in listed]
+    if not checked:
+        return Answer(document, print_text, NOTHING_CHECKED)
+    return Answer(document, print_text, DIFFERENT if changed else 0)

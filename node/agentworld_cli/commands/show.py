@@ -1,0 +1,50 @@
+"""The ``agentworld show`` command."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_cli.app import app, command
+from agentworld_cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
+from agentworld_cli.formats import Output, print_json, print_line
+from agentworld_cli.options import OutputOption
+from agentworld_core.errors import AgentWorldError
+
+
+@command(app)
+async def show(
+    file: Annotated[Path, typer.Argument(help="An archive written by `agentworld export` or `World.export`.")],
+    *,
+    port: Annotated[
+        int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
+    ] = 0,
+    output: OutputOption = Output.table,
+) -> None:
+    """Serve an archive in the web UI until Ctrl-C.
+
+    Every block is verified and replayed. The web UI is available immediately, and updates as the replay proceeds.
+
+    Examples:
+        agentworld show world.tar
+    """
+    from agentworld_cli import playback
+
+    prepare_node_process()
+
+    def ready(url: str) -> None:
+        if output is Output.json:
+            print_json({"gateway": url})
+        else:
+            print_line(f"open the web UI (Ctrl-C to stop): {url}")
+
+    try:
+        await playback.show(playback.read_stdin() if str(file) == "-" else playback.read_archive(file), port, ready)
+    except asyncio.CancelledError:
+        return
+    except AgentWorldError as error:
+        error.field = OPTION_BY_FIELD.get(error.field or "", error.field)
+        raise

@@ -1,0 +1,108 @@
+"""The text output of ``agentworld debug``. Each value stays on one line, so that it cannot imitate another."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Any
+
+from agentworld.debugging.results import LocalFile, Outcome, Rerun
+from agentworld_cli.formats import print_line
+from agentworld_cli.output import format_time, print_pairs, value_text
+from agentworld_client.json_format import document
+from agentworld_core.terminal import printable
+
+_FILE_STATUS = {
+    "deployed": "is the code that was deployed",
+    "edited": "differs from the code that was deployed",
+    "new": "runs as an additional module",
+    "unknown": "cannot be compared with the deployed code, which another release has built",
+}
+_ABSENT = object()
+_Line = tuple[str, str]
+
+
+def print_rerun(run: Rerun) -> None:
+    """Print the input and the outcome of one action or beat, and the recorded outcome if it differs."""
+    if run.traceback:
+        print_line(run.traceback.rstrip())
+    if run.traceback or run.prints:
+        print_line("")
+    inputs = [("id", run.action_id), ("payload", _format_json(run.payload))] if run.action_id else []
+    inputs.append(("time", f"{format_time(run.time_ms)} (time_ms {run.time_ms})"))
+    for file in run.files:
+        place = f" at block {run.height}" if file.status == "edited" else ""
+        inputs.append(("file", describe_file(file) + place))
+    _print_section(_describe_call(run), [*inputs, *(("note", note) for note in run.notes)])
+    print_line("")
+    if run.same:
+        _print_section("The outcome is the same as recorded", _describe_outcome(run.outcome))
+        return
+    recorded, new = _describe_outcome(run.recorded), _describe_outcome(run.outcome)
+    _print_section("The outcome differs. Recorded:", _mark_differences(recorded, set(new)))
+    print_line("")
+    _print_section("Now:", _mark_differences(new, set(recorded)))
+
+
+def _mark_differences(lines: list[_Line], others: set[_Line]) -> list[_Line]:
+    return [(f"{' ' if (label, text) in others else '*'} {label}", text) for label, text in lines]
+
+
+def print_difference(run: Rerun) -> None:
+    """Print an action or a beat of a range, with the first line in which its two outcomes differ."""
+    print_line(printable(f"{_describe_call(run)}  {run.action_id}".rstrip()))
+    recorded, new = _describe_outcome(run.recorded), _describe_outcome(run.outcome)
+    if set(recorded) == set(new):
+        print_line(f"  other {', '.join(run.differences)}")
+        return
+    differing = set(recorded) ^ set(new)
+    noun = next(line[0] for line in recorded + new if line in differing).replace("changed", "change")
+    for title, lines, others in (("recorded", recorded, set(new)), ("now", new, set(recorded))):
+        text = next((" ".join(line) for line in lines if line not in others), f"(no such {noun})")
+        print_line(f"  {title:8}  {printable(value_text(text.removeprefix('result '), limit=200))}")
+
+
+def describe_file(file: LocalFile) -> str:
+    """Return a sentence that compares a file with the deployed code."""
+    path = file.path.relative_to(Path.cwd()) if file.path.is_relative_to(Path.cwd()) else file.path
+    return f"{path} {_FILE_STATUS[file.status]}"
+
+
+def _print_section(title: str, lines: Collection[_Line]) -> None:
+    print_pairs(printable(title), [(label, printable(text)) for label, text in lines])
+
+
+def _describe_call(run: Rerun) -> str:
+    return f"Block {run.height}: " + (f"{run.kind} by {run.actor}" if run.action_id else "beat")
+
+
+def _describe_outcome(outcome: Outcome) -> list[_Line]:
+    if outcome.code:
+        result = f"{outcome.code}: {outcome.message}".removesuffix(": ")
+    else:
+        returned = [f"{module} returned {_format_json(value)}" for module, value in outcome.results.items()]
+        result = "; ".join(["ok" if outcome.ok else "a rule failed", *returned])
+    lines = [("result", result)]
+    for module, code, text in outcome.failures:
+        if not text or text not in result:
+            lines.append(("failure", f"{module}: {text or code}"))
+    lines += [("event", f"{kind} {_format_json(payload)}") for kind, payload in outcome.events]
+    for key, values in outcome.changes.items():
+        before, after = (_ABSENT if value is None else value for value in values)
+        lines += [("changed", text) for text in _describe_change(key, before, after)]
+    return lines
+
+
+def _describe_change(path: str, before: Any, after: Any) -> Iterator[str]:
+    """Yield a line for each field that differs, so that one number is not lost in a large state."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        for name in before | after:
+            field = f"{path}[{_format_json(name)}]"
+            yield from _describe_change(field, before.get(name, _ABSENT), after.get(name, _ABSENT))
+    elif (old := _format_json(before)) != (new := _format_json(after)):
+        yield f"{path}: {old} → {new}"
+
+
+def _format_json(value: Any) -> str:
+    return "(absent)" if value is _ABSENT else json.dumps(document(value), ensure_ascii=False)

@@ -1,0 +1,35 @@
+"""Output of the result of applying manifests, for ``up`` and ``apply``."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+
+from rich.markup import escape
+
+from agentworld_cli.app import Answer
+from agentworld_cli.formats import print_line
+from agentworld_cli.output import errors
+from agentworld_supervisor.desired import Outcome
+
+
+def applied_answer(
+    outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_run: bool, closing_line: str = ""
+) -> Answer:
+    """Return a command result that lists the outcome for each applied object, followed by ``closing_line``."""
+
+    def print_text() -> None:
+        print_applied(outcomes, notices, " (dry run)" if dry_run else "")
+        if closing_line:
+            print_line(closing_line)
+
+    document = {"outcomes": [dataclasses.asdict(outcome) for outcome in outcomes], "notices": notices}
+    return Answer({**document, "dry_run": dry_run}, print_text)
+
+
+def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], suffix: str = "") -> None:
+    """Print ``notices`` on standard error, and then one line for each outcome, such as ``world/aurora created``."""
+    for notice in notices:
+        errors.print(f"[yellow]note[/] {escape(notice)}")
+    for outcome in outcomes:
+        print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{suffix}")

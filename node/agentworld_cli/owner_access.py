@@ -1,0 +1,63 @@
+"""The choice of how a command reaches a protected world on this machine: as its owner, or as a client.
+
+A user who can read the world directory already controls the world. Commands therefore need no token, and send their
+requests to the nodes' internal ports. They still show and accept the client address, so that their output stays useful
+to other clients. With a token in the environment or with ``--gateway``, a command is an ordinary client instead.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import time
+from typing import Any
+
+from agentworld_cli.local_worlds import candidate_dirs, local_worlds, loopback_port, node_dir_for_port
+from agentworld_cli.options import DEFAULT_GATEWAY
+from agentworld_cli.pod_access import find_pod_endpoint
+from agentworld_client.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
+from agentworld_client.credentials import Endpoint, set_endpoint_finder
+from agentworld_supervisor.endpoints import INTERNAL_KEY_FILE, find_endpoint
+
+LOOKUP_SECONDS = 0.25
+"""How long the result of a lookup is reused. A node needs longer than this to restart with or without protection."""
+
+
+def choose_access(context: Any) -> None:
+    """Decide from a command's parsed options and the environment whether it acts as the owner of local worlds."""
+    option = "gateways" if "gateways" in context.params else "gateway"
+    source = getattr(context.get_parameter_source(option), "name", "")
+    has_token = any(os.environ.get(name, "").strip() for name in (TOKEN_VARIABLE, TOKEN_FILE_VARIABLE))
+    is_owner = not has_token and (source != "COMMANDLINE" or bool(context.params.get("node")))
+    set_endpoint_finder(find_owner_endpoint if is_owner else None)
+    is_default = source == "DEFAULT" and context.params[option] in (DEFAULT_GATEWAY, [DEFAULT_GATEWAY])
+    if has_token and is_default and (url := _default_gateway_with_tls()):
+        context.params[option] = [url] if option == "gateways" else url
+
+
+def find_owner_endpoint(url: str) -> Endpoint | None:
+    """Return the internal port of the local node whose client port is at ``url``, or None unless it is protected."""
+    port = loopback_port(url)
+    if port is None:
+        return None
+    return _find_protected_node(port, int(time.monotonic() / LOOKUP_SECONDS)) or find_pod_endpoint(url)
+
+
+@functools.lru_cache(maxsize=64)
+def _find_protected_node(port: int, _interval: int) -> Endpoint | None:
+    for world_dir in candidate_dirs():
+        node_dir = node_dir_for_port(port, world_dir) if (world_dir / INTERNAL_KEY_FILE).exists() else None
+        if node_dir is None:
+            continue
+        from agentworld_supervisor.lockfile import is_running  # slow to import, and most worlds are open
+
+        endpoint = find_endpoint(world_dir, node_dir.name, client_port=port)
+        if endpoint.credentials.token and is_running(world_dir):
+            return endpoint
+    return None
+
+
+def _default_gateway_with_tls() -> str:
+    """Return the https:// form of the default gateway if a running local world serves it, or else an empty string."""
+    url = DEFAULT_GATEWAY.replace("http:", "https:")
+    return url if any(world.running and world.gateway == url for world in local_worlds()) else ""

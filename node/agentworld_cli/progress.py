@@ -1,0 +1,25 @@
+"""Progress bar for commands that process a range of blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+from agentworld_cli.output import errors
+
+Advance = Callable[[int, int], None]
+"""A progress callback, which takes the current height and the target height."""
+
+
+@contextmanager
+def progress_bar(label: str) -> Iterator[Advance]:
+    """Show a progress bar while the context is open, and yield its callback. Nothing is shown without a terminal."""
+    bar = Progress(
+        TextColumn(label), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), console=errors,
+        transient=True, disable=not errors.is_terminal,
+    )  # fmt: skip
+    with bar:
+        task = bar.add_task(label, total=None)
+        yield lambda done, goal: bar.update(task, completed=done, total=goal)

@@ -1,0 +1,152 @@
+"""``agentworld fork`` atomically creates the directory of a new world from the state of another."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from syrupy.assertion import SnapshotAssertion
+from typer.testing import CliRunner, Result
+
+from agentworld.world import World
+from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
+from agentworld_cli.commands import fork
+from agentworld_core.codec import decode
+from agentworld_core.ledger.fork_state import FirstState
+from agentworld_core.messages import GENESIS_LIMIT
+from agentworld_core.planning.topology import world_parameters
+from agentworld_supervisor.manifests import read_manifests
+from agentworld_supervisor.supervisor import Supervisor
+from agentworld_supervisor.world_dir import WorldDir
+
+COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "counter.wasm"
+RULES = """from agentworld import on, start
+start(0)
+@on("lake.fish")
+def fish(lake, action):
+    return 1
+"""
+
+
+def invoke(*words: object) -> Result:
+    return CliRunner().invoke(app, [str(word) for word in words])
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return an archive with three blocks of a world that has a counter module and no beats."""
+    world = World(COUNTER, name="aurora", beat_ms=0)
+    ada = world.agent("ada")
+    ada.act("counter.add", by=5)
+    ada.act("counter.add", by=2)
+    world.export(path := tmp_path_factory.mktemp("aurora") / "aurora.tar")
+    return path
+
+
+@pytest.mark.slow
+def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: Path) -> None:
+    folder = tmp_path / "test"
+    (tmp_path / "lake.py").write_text(RULES)
+    words = [
+        "--height",
+        2,
+        "--source",
+        archive,
+        "--data",
+        folder,
+        "--module",
+        tmp_path / "lake.py",
+        "--module",
+        COUNTER,
+    ]
+    result = invoke("fork", "--as", "test", *words, "-o", "json")
+    assert result.exit_code == 0, result.output
+    found: dict[str, Any] = json.loads(result.stdout)
+    assert (found["origin"]["world_id"], found["origin"]["height"], found["modules"]) == ("aurora", 2, ["lake 1.0.0"])
+    (state,) = (folder / "origin").glob("*.state")
+    first = decode(FirstState, state.read_bytes(), limit=GENESIS_LIMIT)
+    assert (first.height, first.state_root) == (2, found["origin"]["state_root"])
+    (world, _) = WorldDir(folder).manifests()
+    assert (world["metadata"]["name"], world["spec"]["genesis"]["beat"]) == ("test", "0s")
+    assert Supervisor(folder, port=0).preview(()).outcomes == ()
+    edited = read_manifests([folder / "world.yaml"])
+    assert {item.change for item in Supervisor(folder, port=0).preview(edited.manifests).outcomes} == {"unchanged"}
+    assert "not empty" in invoke("fork", "--as", "test", *words).stderr
+
+
+@pytest.mark.slow
+def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(
+    archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    (tmp_path / "lake.py").write_text(RULES)
+    words = ["fork", "--source", archive, "--module"]
+    beside = invoke(*words, tmp_path / "lake.py", "--as", "one", "--data", tmp_path / "one").stdout
+    (kept,) = [line for line in beside.splitlines() if "counter 1.0.0" in line]
+    assert " ".join(kept.split()) == text_snapshot
+    (tmp_path / "counter.py").write_text(RULES)
+    instead = invoke(*words, tmp_path / "counter.py", "--as", "two", "--data", tmp_path / "two").stdout
+    assert "counter 1.0.1" in instead
+    assert "counter 1.0.0" not in instead
+
+
+def test_failed_fork_leaves_no_files(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
+    words = ["--source", archive, "--data", tmp_path / "new"]
+    assert invoke("fork", "--as", "aurora", *words).stderr == text_snapshot
+    assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
+    assert invoke("fork", "--as", "test", "--height", 9, *words).exit_code == NO_ANSWER
+    assert invoke("fork", "--as", "test", "--genesis-hash", "0" * 64, *words).exit_code == NOT_VERIFIED
+    monkeypatch.setattr(fork, "minimal_manifests", lambda *_, **__: 1 / 0)
+    assert invoke("fork", "--as", "test", *words).exit_code == FAILED
+    assert not [*tmp_path.iterdir()]
+
+
+def test_fork_can_replace_the_seed_and_the_fuel_limit(archive: Path, tmp_path: Path) -> None:
+    words = ["fork", "--as", "test", "--source", archive, "--data", tmp_path / "test"]
+    assert "--seed: must have 1 to 256 characters" in invoke(*words, "--seed", "").stderr
+    assert invoke(*words, "--seed", 8, "--fuel-limit", 10**9).exit_code == 0
+    world = read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource
+    parameters = world_parameters(world)
+    assert (parameters.random_seed, parameters.fuel_limit) == ("8", 10**9)
+
+
+@pytest.mark.parametrize(
+    ("fuel_limit", "options", "expected"),
+    [(None, [], 10**7), (None, ["--fuel-limit", 10**9], 10**9), (10**8, [], 10**8), (10**13, [], 10**7)],
+)
+def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
+    tmp_path: Path, fuel_limit: int | None, options: list[object], expected: int
+) -> None:
+    world = World(fuel_limit=fuel_limit)
+    world.agent("ada")
+    world.export(tmp_path / "run.tar")
+    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test", *options)
+    parameters = world_parameters(read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource)
+    assert (parameters.fuel_limit or fuel_limit, parameters.max_state_bytes) == (expected, 128 * 2**20)
+    assert ("--fuel-limit" in result.stdout) == (expected == 10**7)
+    assert "state limit" in result.stdout
+
+
+def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
+    assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
+    result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
+    assert json.loads(result.stdout)["left"] == []
+    assert (tmp_path / "test" / "origin" / "aurora-3.state").exists()
+
+
+@pytest.mark.slow
+def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive: Path, tmp_path: Path) -> None:
+    world = World(COUNTER, name="aurora", beat_ms=0)
+    world.agent("ada").act("counter.add", by=5)
+    future = world.fork("test")
+    world.agent("ada").act("counter.add", by=2)
+    future.agent("ada").act("counter.add", by=3)
+    future.export(tmp_path / "test.tar")
+    result = invoke("compare", archive, "--source", tmp_path / "test.tar")
+    assert result.exit_code == NOT_VERIFIED
+    assert re.search(r'height 1: ada counter.add \{"by": 3\}: ok; counter \w+ 8', result.stdout)
+    assert re.search(r'height 3: ada counter.add \{"by": 2\}: ok; counter \w+ 7', result.stdout)

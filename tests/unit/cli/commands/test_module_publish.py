@@ -1,0 +1,144 @@
+"""Updating published Python rules: republishing, reverting, renaming and deactivating."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from syrupy.assertion import SnapshotAssertion
+
+from agentworld_cli.app import FAILED
+from agentworld_cli.dev.session import WatchedFile, open_session
+from agentworld_cli.formats import Output
+from agentworld_node.node import Node
+from tests.unit.cli.commands.test_proposal import approve_and_apply, done, gov, here, node
+from tests.unit.cli.test_cli import ada, background, invoke, material
+
+__all__ = ["ada", "background", "gov", "here", "material", "node"]  # fixtures
+
+pytestmark = pytest.mark.slow
+
+RULES = """from agentworld import on, rows
+
+table = rows("{table}")
+
+
+@on("lake.fish")
+def fish(state, action):
+    table[action.actor] = 1
+"""
+
+
+def active_versions() -> dict[str, str]:
+    return {module["module_id"]: module["version"] for module in done("module", "list")["modules"]}
+
+
+def test_a_rule_for_an_unknown_event_is_reported_once(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+    script = tmp_path / "lake.py"
+    script.write_text('from agentworld import on_event\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n')
+    (warning,) = done("module", "publish", script, *gov)["warnings"]  # a warning of the build would be an error here
+    assert "agent.moved" in warning["message"]
+
+
+def test_republishing_assigns_versions_and_reuses_registered_ones(
+    node: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    lake = tmp_path / "lake.py"
+
+    def publish(table: str, *options: str) -> dict[str, Any]:
+        lake.write_text(RULES.format(table=table))
+        answer = done("module", "publish", lake, *options, *gov)
+        approve_and_apply(answer["proposal"], gov)
+        return answer
+
+    assert publish("nets")["version"] == "1.0.0"
+    assert publish("boats")["version"] == "1.0.1"
+    unchanged = publish("boats")
+    assert unchanged["version"] == "1.0.1"
+    assert unchanged["warnings"] == text_snapshot
+    assert publish("nets")["version"] == "1.0.0", "earlier rules are activated under their own version"
+    assert active_versions() == {"lake": "1.0.0"}
+
+    for options, token in ((["--version", "1.0.1"], "--version"), (["--register-only"], "1.0.0")):
+        refused = invoke("module", "publish", lake, *options, *gov)
+        assert (refused.exit_code, token in refused.stderr) == (FAILED, True), refused.output
+        assert refused.stderr == text_snapshot
+
+    # Proposals that are never applied cost no compilation.
+    lake.write_text(RULES.format(table="rods"))
+    assert done("module", "publish", lake, *gov)["version"] == "1.0.2", "1.0.1 is taken, although it is not active"
+    done("module", "build", lake)
+    assert done("module", "publish", lake.with_suffix(".wasm"), *gov)["version"] == "1.0.2"
+
+    publish("boats", "--version", "2.0.0")
+    lake.write_text(RULES.format(table="rods"))
+    proposed = done("module", "publish", lake, *gov)
+    assert proposed["version"] == "2.0.1"
+    changes = done("proposal", "show", proposed["proposal"])["for_clients"]
+    assert ["boats" in line for line in changes] == [True]
+    assert changes == text_snapshot
+
+    approve_and_apply(done("module", "deactivate", "lake", "--reason", "dry", *gov)["proposal"], gov)
+    assert active_versions() == {}
+    assert invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr == text_snapshot
+
+
+def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
+    here: str, ada: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run_dev(file: Path, *, prune: bool = False) -> list[dict[str, Any]]:
+        """Process one save of a file as ``agentworld dev`` does, and return the JSON output."""
+
+        async def run() -> None:
+            async with open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
+                sources = [WatchedFile(file, None)]
+                while not sources[0].was_tried:
+                    await workshop.reload_saved_files(sources, prune=prune)
+
+        capsys.readouterr()
+        asyncio.run(run())
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    lake, pond = tmp_path / "lake.py", tmp_path / "pond.py"
+    lake.write_text(RULES.format(table="nets"))
+    assert len(run_dev(lake)) == 1
+    assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
+
+    lake.write_text(RULES.format(table="boats"))
+    assert {"module_id": "lake", "unused_table": "nets", "rows": 1} in run_dev(lake)
+
+    leftover = {"module_id": "lake", "version": "1.0.1", "from_dev": True}
+    lake.write_text("RULES_HAVE_MOVED = True\n")
+    assert {"other_module": leftover} in run_dev(lake, prune=True)
+    assert active_versions() == {"lake": "1.0.1"}, "an error in a file must not deactivate its module"
+
+    pond.write_text(RULES.format(table="boats"))
+    assert {"other_module": leftover} in run_dev(pond)
+    assert active_versions() == {"lake": "1.0.1", "pond": "1.0.0"}
+    assert {"deactivated": leftover} in run_dev(pond, prune=True)
+    assert active_versions() == {"pond": "1.0.0"}
+
+
+@pytest.mark.slow
+def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str, ...], tmp_path: Path, capsys) -> None:
+    lake = tmp_path / "lake.py"
+    rules = (
+        'start({"stock": 9})\n@on("lake.fish")\ndef fish(state, action):\n    print("hi")\n    state["stock"] -= 1\n'
+    )
+    lake.write_text(f"from agentworld import on, start\n{rules}")
+
+    async def deploy() -> None:
+        async with open_session(f"http://{here}", Output.table) as workshop:
+            source = WatchedFile(lake, None)
+            while not source.was_tried:
+                await workshop.reload_saved_files([source], prune=False)
+
+    asyncio.run(deploy())
+    assert "lake 1.0.0 is active" in capsys.readouterr().out
+    assert json.loads(invoke("inspect", "state", "lake", "-o", "json").stdout)["state"] == {"stock": 9}
+    assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
+    assert "stock 8" in " ".join(invoke("inspect", "state", "lake").stdout.split())
+    assert "the modules are: lake" in invoke("inspect", "state", "pond").stderr

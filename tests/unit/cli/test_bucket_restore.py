@@ -1,0 +1,44 @@
+"""Parsing the bucket URL and finding the credentials for a restore."""
+
+from __future__ import annotations
+
+import pytest
+from syrupy.assertion import SnapshotAssertion
+
+from agentworld_cli.bucket_restore import _find_credentials, _parse_bucket_url
+from agentworld_core.errors import InvalidField
+
+SECRET = {"kind": "Secret", "metadata": {"name": "s3"}, "stringData": {"accessKeyId": "a", "secretAccessKey": "b"}}
+
+
+@pytest.fixture(autouse=True)
+def _no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN", "REGION", "DEFAULT_REGION", "ENDPOINT_URL"):
+        monkeypatch.delenv(f"AWS_{name}", raising=False)
+    for name in ("ENDPOINT_URL_S3", "ROLE_ARN", "WEB_IDENTITY_TOKEN_FILE", "CA_BUNDLE"):
+        monkeypatch.delenv(f"AWS_{name}", raising=False)
+
+
+@pytest.mark.parametrize("folder", ["my backups/größe", "my%20backups/gr%C3%B6%C3%9Fe"])
+def test_bucket_url_is_accepted_plain_or_percent_encoded(folder: str) -> None:
+    store, world_id = _parse_bucket_url(f"http://127.0.0.1:9000/worlds/{folder}/aurora", "")
+    assert (store.bucket, store.prefix, world_id) == ("worlds", "my backups/größe", "aurora")
+
+
+def test_aws_environment_variables_provide_credentials_region_and_endpoint(
+    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
+    with pytest.raises(InvalidField, match="or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
+        _find_credentials([])
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "key")
+    assert _find_credentials([]) == ("", {"accessKeyId": b"id", "secretAccessKey": b"key"})
+    assert _find_credentials([("s3.yaml", SECRET)]) == ("s3", {"accessKeyId": b"a", "secretAccessKey": b"b"})
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9000")
+    store, _ = _parse_bucket_url("s3://worlds/aurora", "")
+    assert (store.url, store.region) == ("http://127.0.0.1:9000", "eu-west-1")
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "expires")
+    with pytest.raises(InvalidField, match="AWS_SESSION_TOKEN") as caught:
+        _find_credentials([])
+    assert str(caught.value) == text_snapshot

@@ -1,0 +1,135 @@
+"""The supervisor's part in protecting a world, with simulated nodes: its files, its restarts and its status."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.access import AccessPolicy
+from agentworld_supervisor.access_secrets import save_access_secrets
+from agentworld_supervisor.endpoints import find_endpoint
+from agentworld_supervisor.manifests import parse_documents
+from tests.authority import Authority
+from tests.unit.supervisor.fakes import OneMachine, declared, world
+
+pytestmark = pytest.mark.slow
+
+OLD, NEW = "the-old-value-of-the-token", "the-new-value-of-the-token"
+TEAM = {"name": "team", "role": "Submit"}
+AUDITORS = {"name": "auditors", "role": "Read", "secretRef": {"name": "audit"}}
+
+
+def with_tokens(*tokens: dict[str, Any], **spec: Any) -> dict[str, Any]:
+    return world(1, gateway={"replicas": 1, "access": {"tokens": list(tokens)}}, **spec)
+
+
+def apply_secret(machine: OneMachine, name: str, entries: dict[str, str]) -> None:
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": entries}
+    reading = parse_documents(("test", document) for document in (*machine.declared.manifests(), secret))
+    save_access_secrets(machine.home, machine.declared.world.spec, reading.secrets)
+
+
+def policy_of(machine: OneMachine) -> AccessPolicy:
+    return AccessPolicy.from_dict(json.loads(machine.home.access_file.read_text()))
+
+
+def accepts(machine: OneMachine, token: str) -> bool:
+    return policy_of(machine).clients.find_grant(token.strip(), now_ms=unix_ms()) is not None
+
+
+async def test_nodes_restart_one_at_a_time_and_only_when_protection_is_turned_on_or_off(tmp_path: Path) -> None:
+    machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1})))
+    state = await machine.settle()
+    assert "AccessApplied" not in [row["type"] for row in state.conditions]
+    assert not machine.home.access_file.parent.exists()
+    machine.fleet.history.clear()
+
+    machine.edit(with_tokens(TEAM, network={"peers": "Members"}))
+    state = await machine.once()
+    assert policy_of(machine).peers == "Anyone", "the gateway did not have the internal key yet"
+    assert not state.settled
+    assert any(note.startswith("AccessPending: aurora-0 must restart") for note in state.notes)
+    endpoints = [find_endpoint(tmp_path, node_id, client_port=1) for node_id in ("aurora-gateway-0", "aurora-0")]
+    assert [bool(endpoint.credentials.token) for endpoint in endpoints] == [True, False]
+    await machine.settle()
+    assert policy_of(machine).peers == "Members"
+    machine.edit(with_tokens())
+    await machine.settle()
+    assert machine.fleet.history == [
+        "stop aurora-gateway-0",
+        "start aurora-gateway-0",
+        "stop aurora-0",
+        "start aurora-0",
+    ]
+    assert not list((tmp_path / "tokens").iterdir())
+
+    machine.edit(world(1, gateway={"replicas": 1}))
+    state = await machine.once()
+    assert (state.access, state.settled, policy_of(machine).clients) == ({}, False, None)
+    await machine.settle()
+    assert len(machine.fleet.history) == 8
+    assert not [name for name in ("access", "tokens", "nodes/aurora-0/internal.json") if (tmp_path / name).exists()]
+
+
+async def test_a_generated_token_survives_a_restart_and_rotates_once_all_nodes_accept_it(tmp_path: Path) -> None:
+    machine, file = OneMachine(tmp_path, declared(with_tokens(TEAM))), tmp_path / "tokens" / "team"
+    await machine.settle()
+    first = file.read_text()
+    assert {path.stat().st_mode & 0o777 for path in (file, *(tmp_path / "access").iterdir())} == {0o600}
+    machine.restart()
+    await machine.settle()
+    machine.chain.silent.add("aurora-gateway-0")
+    machine.edit(with_tokens(TEAM | {"generation": 2}))
+    assert not (await machine.passes(4)).settled
+    assert file.read_text() == first
+    machine.chain.silent.clear()
+    await machine.settle()
+    assert file.read_text() != first
+    assert (accepts(machine, first), accepts(machine, file.read_text())) == (True, True)
+    machine.edit(with_tokens(TEAM | {"generation": 2, "overlap": "0s"}))
+    await machine.once()
+    assert (accepts(machine, first), accepts(machine, file.read_text())) == (False, True)
+    assert machine.home.clear() == []
+
+
+async def test_an_entry_that_is_removed_from_an_applied_secret_is_revoked(tmp_path: Path) -> None:
+    machine = OneMachine(tmp_path, declared(with_tokens(AUDITORS)))
+    for entries, expected in (
+        ({"token": f"\ufeff{NEW}\r\n", "previous": OLD}, [True, True]),
+        ({"token": NEW}, [False, True]),
+        ({}, [False, False]),
+    ):
+        apply_secret(machine, "audit", entries)
+        state = await machine.once()
+        assert [accepts(machine, token) for token in (OLD, NEW)] == expected
+    (problem,) = state.access_problems
+    assert problem.startswith("TokenUnusable: token auditors is not accepted")
+
+
+async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_note(tmp_path: Path) -> None:
+    machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 0, "tls": {"secretRef": {"name": "tls"}}})))
+    state = await machine.once()
+    assert state.gateway.startswith("https://")
+    assert "Secret tls does not exist" in state.access_problems[0]
+    certificate = Authority().issue(from_day=-89, to_day=1)
+    apply_secret(machine, "tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+    state = await machine.settle()
+    assert any("the TLS certificate expires at" in note for note in state.notes)
+    (tmp_path / "secrets" / "tls_tls.key").write_text("half a key")
+    assert "last usable certificate is served" in (await machine.once()).access_problems[0]
+    assert policy_of(machine).tls.chain == certificate.chain
+
+
+async def test_deleted_access_files_are_recreated_with_the_key_that_the_nodes_have(tmp_path: Path) -> None:
+    machine = OneMachine(tmp_path, declared(with_tokens()))
+    await machine.settle()
+    endpoint, policy = machine.fleet.gateway_endpoint(), policy_of(machine)
+    shutil.rmtree(tmp_path / "access")
+    (tmp_path / "nodes" / "aurora-gateway-0" / "internal.json").write_text("damaged")
+    await machine.once()
+    assert (machine.fleet.gateway_endpoint(), policy_of(machine)) == (endpoint, policy)

@@ -1,0 +1,72 @@
+"""The file watcher reports each completed save once, however the editor writes the file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from agentworld_supervisor.file_watcher import POLLS_UNTIL_DELETED, FileWatcher
+
+
+def count_saves(saves: FileWatcher, count: int = 3) -> int:
+    """Poll ``count`` times, and return the number of saves that were reported."""
+    return sum(saves.poll() for _ in range(count))
+
+
+def no_dependencies(_file: Path) -> list[Path]:
+    return []
+
+
+def test_each_save_is_reported_once_however_the_editor_writes_it(tmp_path: Path) -> None:
+    path, other = tmp_path / "lake.py", tmp_path / "lake.py.swp"
+    saves = FileWatcher(path, no_dependencies)
+    assert count_saves(saves) == 0
+    path.write_text("one")
+    assert count_saves(saves) == 1, "a file that is there from the start, or comes later"
+    path.write_text("two, in place")
+    assert count_saves(saves) == 1
+    other.write_text("three, by another file that takes its name")
+    other.replace(path)
+    assert count_saves(saves) == 1
+    path.unlink()
+    assert count_saves(saves) == 0
+    path.write_text("four, after it was deleted")
+    assert count_saves(saves) == 1
+    saves.report_again()
+    assert count_saves(saves) == 1, "when it could not be used"
+
+
+def test_a_file_that_is_still_being_written_is_not_reported(tmp_path: Path) -> None:
+    path = tmp_path / "lake.py"
+    saves = FileWatcher(path, no_dependencies)
+    for length in range(1, 5):
+        path.write_text("#" * length)
+        assert not saves.poll()
+    path.write_text("")
+    assert count_saves(saves) == 0
+    path.write_text("whole")
+    assert count_saves(saves) == 1
+
+
+def test_dependencies_are_watched_and_may_be_created_later(tmp_path: Path) -> None:
+    code, manifest = tmp_path / "lake.wasm", tmp_path / "lake.json"
+    saves = FileWatcher(code, lambda _file: [manifest])
+    manifest.write_text("{}")
+    assert count_saves(saves) == 0
+    code.write_text("code")
+    assert count_saves(saves) == 1
+    manifest.write_text('{"name": "lake"}')
+    assert count_saves(saves) == 1
+    manifest.unlink()
+    assert count_saves(saves) == 1
+
+
+@pytest.mark.slow
+def test_a_deleted_file_is_reported_once(tmp_path: Path) -> None:
+    saves = FileWatcher(tmp_path / "lake.py", no_dependencies)
+    told = []
+    for _ in range(POLLS_UNTIL_DELETED + 5):
+        saves.poll()
+        told.append(saves.was_deleted)
+    assert told.count(True) == 1

@@ -1,0 +1,122 @@
+"""The supervisor reports every failure of a node process, and restarts the process."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import functools
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from syrupy.assertion import SnapshotAssertion
+
+from agentworld_supervisor import processes
+from agentworld_supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
+from tests import waiting
+
+pytestmark = pytest.mark.real_time
+
+SLEEP = (sys.executable, "-c", "import time; time.sleep(600)")
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "FIRST_BACKOFF_SECONDS", 0.01)
+    monkeypatch.setattr(processes, "MAX_BACKOFF_SECONDS", 0.01)
+
+
+eventually = functools.partial(waiting.eventually, seconds=60)
+
+
+def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path) -> None:
+    assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).started_recently
+
+
+async def test_a_failed_start_is_reported_and_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+) -> None:
+    seen: list[str] = []
+    errors = [OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "config.json")), KeyError("port")]
+
+    def prepare() -> None:
+        seen.append(process.last_error)
+        if errors:
+            raise errors.pop(0)
+
+    def refuse(*_: Any, **__: Any) -> bool:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(processes, "write_file", refuse)  # fails the write of the pid file, which is optional
+    process = NodeProcess("aurora-0", tmp_path, command=SLEEP, prepare=prepare)
+    process.start()
+    try:
+        await eventually(lambda: process.pid is not None)
+        first = process.pid
+        assert first is not None
+        os.kill(first, 9)
+        await eventually(lambda: process.pid not in (None, first))
+    finally:
+        await process.stop()
+
+    assert process.starts == 2
+    assert "path: No space left on device" in seen[1]
+    assert str(tmp_path / "config.json") in seen[1]
+    assert seen[1] == text_snapshot
+    assert "unexpected KeyError" in seen[2]
+
+
+def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path: Path) -> None:
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    original.mkdir()
+    waiting = (sys.executable, "-c", "import sys; print(flush=True); sys.stdin.read()", str(original / "config.json"))
+    with subprocess.Popen(waiting, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as left:
+        assert left.stdout is not None
+        left.stdout.readline()  # the kernel shows the new command line only after the program has started
+        noted = json.dumps({"pid": left.pid, "started": start_time(left.pid)})
+        (original / "pid").write_text(noted)
+        shutil.copytree(original, copy)
+
+        assert not asyncio.run(terminate_leftover(copy))
+        assert left.poll() is None
+        assert asyncio.run(terminate_leftover(original))
+
+
+@pytest.mark.parametrize(
+    ("said", "stuck"),
+    [("error (votes_missing) path: the file is not there", [False, True]), ("no such option", [False, False, True])],
+)
+async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path, said: str, stuck: list[bool]) -> None:
+    before_starts: list[bool] = []
+    process = NodeProcess(
+        "aurora-0",
+        tmp_path,
+        command=(sys.executable, "-c", f"import sys; sys.exit({said!r})"),
+        prepare=lambda: before_starts.append(process.is_stuck),
+    )
+    process.start()
+    try:
+        await eventually(lambda: len(before_starts) >= len(stuck))
+    finally:
+        await process.stop()
+    assert before_starts[: len(stuck)] == stuck
+    assert process.last_error.endswith(f"exit code 1: {said}")
+
+
+def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "MAX_LOG_BYTES", 10)
+    path = tmp_path / "log"
+    with path.open("ab", buffering=0) as log:
+        log.write(b"first\n")
+        rotate_log(path)
+        log.write(b"second\n")
+        rotate_log(path)
+        log.write(b"third\n")
+
+    assert path.read_bytes() == b"third\n"
+    assert (tmp_path / "log.1").read_bytes() == b"first\nsecond\n"
