@@ -16,12 +16,12 @@ from typing import Any
 
 from agentworld_core.errors import AgentWorldError, Busy, TimedOut, TooLarge
 from agentworld_core.peer_admission import PeerAdmission
+from agentworld_core.slow_links import Link
 from agentworld_node.network.gate import Gate
 from agentworld_node.network.handlers import Counters, Inbox, Reply, Server
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
-    Link,
     Peer,
     PeerRefused,
     PeerUnavailable,

@@ -89,6 +89,11 @@ def print_error(error: AgentWorldError, output: Output) -> None:
         )
 
 
+def roles_text(roles: Iterable[str]) -> str:
+    """Format the roles of a member, without the long ``name=value`` entries that hold a party's address and key."""
+    return ", ".join(role for role in roles if "=" not in role)
+
+
 def value_text(value: Any, *, limit: int | None = 400) -> str:
     """Format a value as one line of JSON, or a string as it is, truncated to ``limit`` characters."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)

@@ -31,19 +31,30 @@ REMEDY = "check the bandwidth and the packet loss of that link, and the CPU load
 
 
 @dataclass(frozen=True, kw_only=True)
-class LinkSample:
-    """The state of one connection at the monotonic time ``at_ms``. The byte counts are totals of the connection."""
+class Link:
+    """The current state of the connection to one peer. The counts start again with each connection."""
 
-    at_ms: int
+    connection: int
+    """A number that no other connection of this network has. If it changes, messages may have been lost."""
     round_trip_ms: int | None = None
+    """The time that the peer took to answer a recent ping, including queues. None until the first answer."""
     silent_ms: int = 0
+    """The time since the peer's last bytes arrived."""
     sent_bytes: int = 0
+    """The bytes that this node has queued for the peer, including ``undelivered_bytes``."""
     undelivered_bytes: int = 0
+    """The bytes that are still in this node's queues and socket, or on their way."""
     received_bytes: int = 0
     is_receiving: bool = False
+    """Whether a message from the peer has arrived in part."""
+    dropped_messages: int = 0
+    """The gossip messages for this peer that were dropped because its queue was full."""
+    at_ms: int = 0
+    """The monotonic time at which this state was recorded as a sample, or 0 if it is not a sample."""
 
     @property
     def delivered_bytes(self) -> int:
+        """The bytes of all kinds that the connection has delivered."""
         return self.sent_bytes - self.undelivered_bytes
 
 
@@ -78,7 +89,7 @@ class SlowLink:
         return ", and ".join(parts)
 
 
-def judge_link(samples: Sequence[LinkSample]) -> SlowLink | None:
+def judge_link(samples: Sequence[Link]) -> SlowLink | None:
     """Return the symptoms of a slow link, or None if the samples prove none.
 
     ``samples`` belong to one connection, oldest first, and were due every ``SAMPLE_INTERVAL_MS``.
@@ -102,7 +113,7 @@ def judge_link(samples: Sequence[LinkSample]) -> SlowLink | None:
     )
 
 
-def describe_download(samples_by_peer: Mapping[str, Sequence[LinkSample]], name_of: Callable[[str], str]) -> str:
+def describe_download(samples_by_peer: Mapping[str, Sequence[Link]], name_of: Callable[[str], str]) -> str:
     """Say how fast large messages are arriving, and from which peer most of them come. Return "" if none are."""
     rates = {}
     for peer_id, samples in sorted(samples_by_peer.items()):
@@ -117,7 +128,7 @@ def describe_download(samples_by_peer: Mapping[str, Sequence[LinkSample]], name_
     return f"receiving about {_format_rate(sum(rates.values()))} from {source}{others}"
 
 
-def _lasting_round_trip_ms(samples: Sequence[LinkSample]) -> int:
+def _lasting_round_trip_ms(samples: Sequence[Link]) -> int:
     """Return the latest round trip if it was long for a full period, and not through this node's fault, or 0."""
     shortest_ms = min(sample.round_trip_ms or 0 for sample in samples)
     if len(samples) < ROUND_TRIP_SAMPLES or shortest_ms < LONG_ROUND_TRIP_MS or _was_silent(samples):
@@ -128,12 +139,12 @@ def _lasting_round_trip_ms(samples: Sequence[LinkSample]) -> int:
     return samples[-1].round_trip_ms or 0
 
 
-def _was_silent(samples: Sequence[LinkSample]) -> bool:
+def _was_silent(samples: Sequence[Link]) -> bool:
     """Return whether the peer has paused. A peer that has hung answers its pings late, although the link is fast."""
     return any(sample.silent_ms >= MAX_SILENCE_MS for sample in samples)
 
 
-def _backlog_rate(samples: Sequence[LinkSample]) -> int:
+def _backlog_rate(samples: Sequence[Link]) -> int:
     """Return the rate of a link that had a backlog in every sample, or 0 if it had not.
 
     The backlog may be small and always new, because a gateway holds its actions back until the link has room.
@@ -152,16 +163,16 @@ def _backlog_rate(samples: Sequence[LinkSample]) -> int:
     return rate if needed_ms >= max(MIN_BACKLOG_MS, 3 * usual_ms // 2) else 0
 
 
-def _receive_rate(samples: Sequence[LinkSample]) -> int:
+def _receive_rate(samples: Sequence[Link]) -> int:
     size = samples[-1].received_bytes - samples[0].received_bytes
     return _rate(size, samples) if size >= MIN_TRANSFER_BYTES else 0
 
 
-def _rate(size: int, samples: Sequence[LinkSample]) -> int:
+def _rate(size: int, samples: Sequence[Link]) -> int:
     return size * 1000 // max(1, samples[-1].at_ms - samples[0].at_ms)
 
 
-def _longest_delay_ms(samples: Sequence[LinkSample]) -> int:
+def _longest_delay_ms(samples: Sequence[Link]) -> int:
     """Return the greatest deviation of the time between two samples from the interval."""
     gaps_ms = (later.at_ms - earlier.at_ms for earlier, later in itertools.pairwise(samples))
     return max(abs(gap_ms - SAMPLE_INTERVAL_MS) for gap_ms in gaps_ms)

@@ -12,7 +12,7 @@ from rich.filesize import decimal
 from agentworld_cli.app import FAILED, Answer, command, command_group
 from agentworld_cli.local_worlds import node_url
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node, parse_hash
-from agentworld_cli.output import console, print_rows
+from agentworld_cli.output import console, print_rows, roles_text
 from agentworld_client import clock_skew
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
@@ -51,8 +51,7 @@ def _print_peers(report: Mapping[str, Any]) -> None:
     rows = [
         [
             _peer_name(peer),
-            # The roles of a party also carry its address and keys, which would push the figures off the screen.
-            ", ".join(role for role in peer["roles"] if "=" not in role) or None,
+            roles_text(peer["roles"]) or None,
             "yes" if peer["connected"] else "no",
             _format_figure(peer, "round_trip_ms", "{} ms".format),
             _format_figure(peer, "undelivered_bytes", decimal),

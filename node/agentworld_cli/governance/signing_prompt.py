@@ -17,7 +17,7 @@ from agentworld_cli.app import FAILED
 from agentworld_cli.formats import Output
 from agentworld_cli.governance.directory_diff import diff_directories, difference_rows
 from agentworld_cli.local_worlds import local_worlds
-from agentworld_cli.output import console, errors, print_rows, value_text
+from agentworld_cli.output import console, errors, print_rows, roles_text, value_text
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import embedded_state
@@ -141,16 +141,12 @@ def _directory_rows(before: Directory | None, after: Directory) -> list[list[str
     roles_before = {member.member_id: member.roles for member in before.members}
     for member in after.members:
         old_roles = roles_before.get(member.member_id, member.roles)
-        if _without_labels(old_roles) != _without_labels(member.roles):
-            rows.append([f"member {member.member_id}, roles", *map(_without_labels, (old_roles, member.roles))])
+        old_text, new_text = roles_text(old_roles) or "none", roles_text(member.roles) or "none"
+        if old_text != new_text:
+            rows.append([f"member {member.member_id}, roles", old_text, new_text])
     if before.activation_delay != after.activation_delay:
         rows.append(["activation delay", f"{before.activation_delay} blocks", f"{after.activation_delay} blocks"])
     return rows
-
-
-def _without_labels(roles: Collection[str]) -> str:
-    """Format the roles of a member, omitting entries of the form ``name=value``."""
-    return ", ".join(role for role in roles if "=" not in role) or "none"
 
 
 def _genesis_rows(genesis: Genesis) -> list[list[str | None]]:

@@ -28,11 +28,11 @@ from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, Heigh
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
+from agentworld_core.slow_links import Link
 from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
-from agentworld_node.network.interface import Link
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox

@@ -12,8 +12,9 @@ from agentworld_core.consensus.events import LinksObserved
 from agentworld_core.consensus.links import PreviewGate, TransferSizer, value_of_quorum
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import Directory
+from agentworld_core.slow_links import Link
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.interface import Link, Network
+from agentworld_node.network.interface import Network
 from agentworld_node.sync.presence import Presence
 
 OBSERVE_INTERVAL_MS = 250

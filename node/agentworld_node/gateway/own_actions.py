@@ -181,7 +181,7 @@ class OwnActions:
         if not self._pending:
             return
         self._update_peers()
-        if self._for_quorum(lambda peer: peer.window.delivered_bytes - peer.sent_at_last_round) < 0:
+        if self._for_quorum(lambda peer: peer.window.link.delivered_bytes - peer.sent_at_last_round) < 0:
             return
         if chosen := self._repeats.select(self._sent()):
             self._announcer.forget(entry.action.public_key for entry in chosen)

@@ -7,7 +7,7 @@ recently delivered in two round trips plus ``QUEUE_MS``. On a link with spare ca
 
 from __future__ import annotations
 
-from agentworld_node.network.interface import Link
+from agentworld_core.slow_links import Link
 
 MIN_WINDOW_BYTES = 64 * 1024
 MAX_WINDOW_BYTES = 4 * 1024 * 1024
@@ -30,19 +30,14 @@ class SendWindow:
         """The bytes that may be sent now. It is negative if the window is exceeded."""
         return self._size - self._used
 
-    @property
-    def delivered_bytes(self) -> int:
-        """The bytes of all kinds that the connection has delivered."""
-        return self.link.sent_bytes - self.link.undelivered_bytes
-
     def use(self, size: int) -> None:
         """Count bytes of actions that were queued on the connection."""
         self._used += size
 
     def update(self, link: Link, now_ms: int) -> None:
         """Take a new state of the same connection into account."""
-        before, self.link = self.delivered_bytes, link
-        delivered = max(0, self.delivered_bytes - before)
+        delivered = max(0, link.delivered_bytes - self.link.delivered_bytes)
+        self.link = link
         # A long response to a request must not block actions. The transport gives gossip a fifth of a full link.
         self._used = max(0, min(self._used - delivered // 5, link.undelivered_bytes))
         # The round trip of a full link includes its queue, so a window that followed it would grow without end.

@@ -18,6 +18,7 @@ from typing import Protocol
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.peer_admission import PeerAdmission
+from agentworld_core.slow_links import Link
 
 MIB = 1024 * 1024
 
@@ -138,27 +139,6 @@ class Limits:
     serve_seconds: float = 60.0
     requests_per_peer: int = 256
     unknown_peers: int = 200
-
-
-@dataclass(frozen=True, kw_only=True)
-class Link:
-    """The current state of the connection to one peer. The counts start again with each connection."""
-
-    connection: int
-    """A number that no other connection of this network has. If it changes, messages may have been lost."""
-    round_trip_ms: int | None = None
-    """The time that the peer took to answer a recent ping, including queues. None until the first answer."""
-    silent_ms: int = 0
-    """The time since the peer's last bytes arrived."""
-    sent_bytes: int = 0
-    """The bytes that this node has queued for the peer, including ``undelivered_bytes``."""
-    undelivered_bytes: int = 0
-    """The bytes that are still in this node's queues and socket, or on their way."""
-    received_bytes: int = 0
-    is_receiving: bool = False
-    """Whether a message from the peer has arrived in part."""
-    dropped_messages: int = 0
-    """The gossip messages for this peer that were dropped because its queue was full."""
 
 
 class Network(Protocol):

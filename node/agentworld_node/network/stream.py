@@ -18,6 +18,7 @@ from typing import cast
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy
+from agentworld_core.slow_links import Link
 from agentworld_node.network.envelopes import ENVELOPE_OVERHEAD_BYTES
 from agentworld_node.network.frames import (
     MAX_FRAGMENT_BYTES,
@@ -32,7 +33,7 @@ from agentworld_node.network.frames import (
     parse_request,
 )
 from agentworld_node.network.handlers import Counters, Reply, Server, error_reply
-from agentworld_node.network.interface import Limits, Link, PeerUnavailable
+from agentworld_node.network.interface import Limits, PeerUnavailable
 from agentworld_node.network.pings import Pings
 from agentworld_node.network.silence import Progress, SilenceLimit, Verdict
 

@@ -36,6 +36,7 @@ from agentworld_core.ids import check_peer_id, peer_id_of
 from agentworld_core.peer_admission import PeerAdmission
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
+from agentworld_core.slow_links import Link
 from agentworld_node.network.dialer import (
     CONNECT_TIMEOUT_SECONDS,
     SETUP_TIMEOUT_SECONDS,
@@ -61,7 +62,6 @@ from agentworld_node.network.handshake import (
 from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
-    Link,
     Peer,
     PeerRefused,
     PeerUnavailable,

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_core.slow_links import ROUND_TRIP_SAMPLES, LinkSample, SlowLink, describe_download, judge_link
+from agentworld_core.slow_links import ROUND_TRIP_SAMPLES, Link, SlowLink, describe_download, judge_link
 from agentworld_node.network.interface import Network
 
 
@@ -18,7 +19,7 @@ class LinkMonitor:
     def __init__(self, network: Network, name_of: Callable[[str], str]):
         self._network = network
         self._name_of = name_of
-        self._samples: dict[tuple[str, int], list[LinkSample]] = {}  # by peer id and connection number
+        self._samples: dict[tuple[str, int], list[Link]] = {}  # by peer id and connection number
         self.slow: Mapping[str, SlowLink] = {}
         """The links that were slow at the last sample, by peer id."""
 
@@ -27,17 +28,8 @@ class LinkMonitor:
         now_ms, previous, self._samples = monotonic_ms(), self._samples, {}
         slow = {}
         for peer_id, link in self._network.links().items():
-            sample = LinkSample(
-                at_ms=now_ms,
-                round_trip_ms=link.round_trip_ms,
-                silent_ms=link.silent_ms,
-                sent_bytes=link.sent_bytes,
-                undelivered_bytes=link.undelivered_bytes,
-                received_bytes=link.received_bytes,
-                is_receiving=link.is_receiving,
-            )
             key = (peer_id, link.connection)
-            self._samples[key] = [*previous.get(key, ()), sample][-ROUND_TRIP_SAMPLES:]
+            self._samples[key] = [*previous.get(key, ()), replace(link, at_ms=now_ms)][-ROUND_TRIP_SAMPLES:]
             if symptoms := judge_link(self._samples[key]):
                 slow[peer_id] = symptoms
         self.slow = slow

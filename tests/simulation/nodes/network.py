@@ -11,7 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from agentworld_node.network.interface import Limits, Link, Peer
+from agentworld_core.slow_links import Link
+from agentworld_node.network.interface import Limits, Peer
 from tests.memory_network import MemoryDiscovery, MemoryHub, MemoryNetwork, Pipe
 from tests.simulation.nodes.loop import Process, SimulatedLoop
 from tests.simulation.nodes.wire import FRAME_BYTES, Transfer, Wire

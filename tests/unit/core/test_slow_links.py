@@ -12,7 +12,7 @@ from agentworld_core.slow_links import (
     MAX_SILENCE_MS,
     ROUND_TRIP_SAMPLES,
     TRANSFER_SAMPLES,
-    LinkSample,
+    Link,
     SlowLink,
     describe_download,
     judge_link,
@@ -21,9 +21,9 @@ from agentworld_core.slow_links import (
 Fields = Callable[[int], dict[str, Any]]
 
 
-def sampled(fields: Fields, count: int = ROUND_TRIP_SAMPLES) -> list[LinkSample]:
+def sampled(fields: Fields, count: int = ROUND_TRIP_SAMPLES) -> list[Link]:
     """Return one sample a second, with the fields that ``fields`` returns for that second."""
-    return [LinkSample(at_ms=1000 * second, **fields(second)) for second in range(count)]
+    return [Link(connection=1, at_ms=1000 * second, **fields(second)) for second in range(count)]
 
 
 def distant(_second: int) -> dict[str, Any]:

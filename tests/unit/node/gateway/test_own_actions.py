@@ -12,11 +12,11 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import Busy
 from agentworld_core.messages import Actions
+from agentworld_core.slow_links import Link
 from agentworld_node.gateway import own_actions, repeats, send_window
 from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.gateway.gateway import REPEAT_SECONDS
 from agentworld_node.gateway.send_window import MIN_WINDOW_BYTES, SendWindow
-from agentworld_node.network.interface import Link
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import listen

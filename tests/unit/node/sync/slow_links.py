@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_node.network.interface import Link
+from agentworld_core.slow_links import Link
 from tests.memory_network import MemoryNetwork
 
 STEP_SECONDS = 0.05
