@@ -157,7 +157,7 @@ unit: setup ## Tests without processes, sockets or clusters
 
 .PHONY: compat
 compat: setup ## Check the current code against the data, programs, commands and resources of past releases
-	@$(PYTEST) tests/compat $(ARGS)
+	@$(PYTEST) tests/compat $(CHOICE) $(ARGS)
 
 .PHONY: fuzz
 fuzz: setup ## Mutated inputs for every decoder; COUNT=100000 for each, or SECONDS=60 for all, ARGS='--seed 7'
@@ -200,7 +200,7 @@ process-tests: setup kubernetes-tools old-sqlite
 
 .PHONY: newest-python
 newest-python: setup ## Install the project on the newest Python and run a world
-	@$(PYTEST) tests/install --ignore=tests/install/test_other_engines.py $(ARGS)
+	@$(PYTEST) tests/install --ignore=tests/install/test_other_engines.py $(CHOICE) $(ARGS)
 
 .PHONY: oldest-dependencies
 oldest-dependencies: setup kubernetes-tools ## The quick tests, with the oldest dependencies that pyproject.toml allows
@@ -228,11 +228,11 @@ handover: setup ## Measure the gap between blocks when the sequencer is transfer
 
 .PHONY: chart
 chart: setup kubernetes-tools ## The Helm chart and the CRDs against an API server, without a cluster
-	@$(PYTEST) tests/chart $(ARGS)
+	@$(PYTEST) tests/chart $(CHOICE) $(ARGS)
 
 .PHONY: cluster
 cluster: setup cluster-build ## The local cluster tool
-	@$(PYTEST) tests/cluster $(ARGS)
+	@$(PYTEST) tests/cluster $(CHOICE) $(ARGS)
 
 .PHONY: e2e
 e2e: setup cluster-build ## The whole product on a local Kubernetes of its own
