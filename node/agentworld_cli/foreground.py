@@ -1,4 +1,4 @@
-"""Runs one node in the foreground, from reading its configuration to returning an exit code (see ``cli.app``).
+"""Runs one node in the foreground, from reading its configuration to returning an exit code (see ``app``).
 
 Supervisors and pods start nodes through a fast path that bypasses typer, which would otherwise stay in the node's
 memory.
