@@ -27,12 +27,12 @@ from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, 
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.dispute_notices import Dispute, DisputeNotice, DisputeSide
 from agentworld_core.ledger.execution_report import FAILED, ExecutionReport
+from agentworld_core.ledger.failure_notices import FailureNotice
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.journal import Journal
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.ledger.preview import preview_of
-from agentworld_core.ledger.set_aside import FailureNotice
 from agentworld_core.ledger.snapshot import StateChunk, load_manifest
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key

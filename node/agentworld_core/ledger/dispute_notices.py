@@ -26,6 +26,8 @@ MAX_SUBJECTS = 2048
 NOTICE_REPEAT_MS = 2000
 NOTICE_VALID_MS = 5000
 """A received notice counts toward a quorum for this long."""
+ANNOUNCEMENT_MS = SET_ASIDE_MS - 2 * NOTICE_VALID_MS
+"""How long an action is announced. Even a delayed notice then expires before the sender may submit it again."""
 MAX_NAMED = 4
 """A message names at most this many sides, and this many validators and engines of each."""
 
@@ -105,7 +107,6 @@ class ActionDisputed(SetAside):
             reason=CAUSE,
             remedy=f"ask the world's administrator to {REMEDY}. {RESUBMISSION_ADVICE}",
         )
-        self.module_id = None
         self.administrator_remedy = REMEDY
 
 
@@ -159,10 +160,9 @@ class NoticeBoard:
     def announce(self, now_ms: int, subject: Subject, *, sides: Sides) -> bool:
         """Add a subject to this validator's notices, or replace its sides. Return whether it is new."""
         is_new = subject not in self._own
-        # The last notice must expire before the subject is tried again, or it would be settled a second time. For an
-        # action, that must also hold if the notice is delayed, because its sender would get an untrue error.
-        margin_ms = 2 * NOTICE_VALID_MS if isinstance(subject, str) else NOTICE_VALID_MS
-        until_ms = now_ms + _duration_ms(subject) - margin_ms if is_new else self._own[subject][0]
+        # The last notice must expire before the subject is tried again, or it would be settled a second time.
+        duration_ms = ANNOUNCEMENT_MS if isinstance(subject, str) else BEAT_RETRY_MS - NOTICE_VALID_MS
+        until_ms = now_ms + duration_ms if is_new else self._own[subject][0]
         self._own[subject] = until_ms, sides
         self._publish_at_ms = now_ms
         return is_new

@@ -84,6 +84,8 @@ class SetAside(AgentWorldError):
 
     code = "set_aside"
     http_status = 422
+    module_id: str | None = None
+    administrator_remedy = ""
 
     def __init__(self, omission: Omission, proposer_id: str):
         super().__init__(
@@ -112,4 +114,3 @@ class SuccessorSetAside(SetAside):
             reason="earlier_action",
             remedy=f"if it does not depend on that action, sign it again with a new nonce. {RESUBMISSION_ADVICE}",
         )
-        self.module_id = None

@@ -18,49 +18,28 @@ Times are milliseconds of a monotonic clock.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated
 
 from agentworld_core.bounded_dict import BoundedDict
-from agentworld_core.codec import U64, Hash, items_up_to, message
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.dispute_notices import (
+    ANNOUNCEMENT_MS,
     MAX_SUBJECTS,
-    NOTICE_REPEAT_MS,
     NOTICE_VALID_MS,
     SUCCESSOR,
-    ActionDisputed,
     DisputeSide,
     Sides,
 )
 from agentworld_core.ledger.disputes import DisputeTracker
-from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, SetAside, SuccessorSetAside
+from agentworld_core.ledger.failure_notices import FailureBoard
+from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission
 from agentworld_core.ledger.vetoes import MAX_VETOES, Vetoes
-from agentworld_core.messages import MAX_MEMBERS, ActionEnvelope
+from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import Mempool, PendingAction
 
 CONFIRMATION_MS = 6000
 """A leader steps down if no quorum has confirmed its failure after this time, which covers three timeouts."""
-GAP_MS = SET_ASIDE_MS - 2 * NOTICE_VALID_MS
-"""How long the successors of an action are announced. It ends before the sender may submit them again."""
 MAX_CLOCK_ERROR_MS = 600_000
 """A timestamp that is further from the arrival of its action does not come from a running clock."""
-
-
-@message(88, "failure_notice")
-class FailureNotice:
-    """A validator's notice of the actions that it could not execute as a proposer, or has refused to vote for."""
-
-    height: U64  #: the height of the block that it was building at its latest failure
-    failures: Annotated[tuple[Omission, ...], items_up_to(MAX_OMISSIONS)]  #: the other validators try these actions
-    vetoed_ids: Annotated[tuple[Hash, ...], items_up_to(MAX_SUBJECTS)]  #: proposed actions that it had set aside
-
-
-@dataclass(frozen=True, kw_only=True)
-class Trial:
-    """An action that this validator must try to execute, because a proposer has failed to."""
-
-    action: ActionEnvelope
-    proposer_id: str
 
 
 @dataclass(kw_only=True)
@@ -95,56 +74,30 @@ class SetAsideTracker:
 
     def __post_init__(self) -> None:
         self.vetoes = Vetoes()
+        self.failures = FailureBoard(own_id=self.own_id, mempool=self.mempool, is_announcing=self._is_announcing)
         self._notices = self.disputes.notices
         self._unannounced: BoundedDict[str, Sides] = BoundedDict(max_size=MAX_VETOES)
         self._gaps: BoundedDict[str, _Gap] = BoundedDict(max_size=MAX_SUBJECTS)
-        self._failures: BoundedDict[str, Omission] = BoundedDict(max_size=MAX_OMISSIONS)
-        self._failed_height = 0
         self._step_down_at_ms: BoundedDict[str, int] = BoundedDict(max_size=MAX_OMISSIONS)
-        self._tried_until_ms: BoundedDict[str, int] = BoundedDict(max_size=MAX_SUBJECTS)
-        self._objected_ids: tuple[str, ...] = ()
-        self._objected_until_ms = 0
-        self._heard: BoundedDict[str, tuple[int, FailureNotice]] = BoundedDict(max_size=MAX_MEMBERS)
-        self._causes: BoundedDict[tuple[str, str], Omission] = BoundedDict(max_size=MAX_SUBJECTS)
-        self._publish_at_ms = 0
         self._held_ids: frozenset[str] = frozenset()
 
     @property
     def is_idle(self) -> bool:
         """Whether nothing waits for a timeout or for the other validators."""
-        return not (self._unannounced or self._failures or self._objected_ids or self._heard or self._held_ids)
+        return self.failures.is_idle and not (self._unannounced or self._held_ids)
 
     # Failures
 
     def note_failure(self, now_ms: int, omission: Omission, *, height: int) -> None:
         """Record that this validator has failed to execute an action while it built the block at ``height``."""
         assert omission.action_id is not None
-        self._failures[omission.action_id] = self._causes[self.own_id, omission.action_id] = omission
-        self._failed_height, self._publish_at_ms = height, now_ms
+        self.failures.add(now_ms, omission, height=height)
         self.confirm_failure(now_ms, omission.action_id, proposer_id=self.own_id)
 
     def confirm_failure(self, now_ms: int, action_id: str, *, proposer_id: str) -> None:
         """Announce an action that fails on this validator as it did on the proposer."""
         self._step_down_at_ms[action_id] = now_ms + CONFIRMATION_MS
         self.announce(now_ms, action_id, sides=(DisputeSide((proposer_id,), (), True),))
-
-    def receive(self, now_ms: int, notice: FailureNotice, *, author_id: str) -> None:
-        """Replace the notice of another validator."""
-        self._heard[author_id] = now_ms + NOTICE_VALID_MS, notice
-        self._causes.set_all(((author_id, failure.action_id or ""), failure) for failure in notice.failures)
-
-    def take_trial(self, now_ms: int, next_height: int) -> Trial | None:
-        """Return a pending action that a proposer has failed to execute, and that this validator has not tried yet."""
-        for author_id, (_, notice) in self._heard.items():
-            for failure in notice.failures if notice.height <= next_height else ():
-                action_id = failure.action_id or ""
-                entry = self.mempool.get(action_id)
-                is_new = self._tried_until_ms.get(action_id, now_ms) <= now_ms and not self._is_announcing(action_id)
-                if entry is not None and is_new:
-                    self._tried_until_ms[action_id] = now_ms + SET_ASIDE_MS // 2
-                    self._heard.move_to_end(author_id)  # a liar's notice must not delay the others
-                    return Trial(action=entry.action, proposer_id=author_id)
-        return None
 
     def should_step_down(self, now_ms: int) -> bool:
         """Return whether an action that fails on this validator needs another leader, because it is still pending."""
@@ -154,23 +107,6 @@ class SetAsideTracker:
             return False
         self._step_down_at_ms.update(dict.fromkeys(self._step_down_at_ms, now_ms + 2 * CONFIRMATION_MS))
         return True
-
-    def take_due_notice(self, now_ms: int) -> FailureNotice | None:
-        """Return this validator's notice if it has changed or must be repeated, and otherwise None."""
-        if not (self._failures or self._objected_ids) or now_ms < self._publish_at_ms:
-            return None
-        self._publish_at_ms = now_ms + NOTICE_REPEAT_MS
-        return FailureNotice(self._failed_height, tuple(self._failures.values()), self._objected_ids)
-
-    def build_error(self, action_id: str, sides: Sides) -> SetAside:
-        """Return the error for the sender of an action that a quorum has announced with these sides."""
-        match sides:
-            case ():
-                return SuccessorSetAside()
-            case (DisputeSide(validators=(proposer_id,), engines=(), failed=True),):
-                cause = self._causes.get((proposer_id, action_id), Omission(action_id, None, False))
-                return SetAside(cause, proposer_id)
-        return ActionDisputed(action_id, sides)
 
     # Announcements
 
@@ -283,11 +219,6 @@ class SetAsideTracker:
         """Return the ids of the vetoed actions among these."""
         return [action.action_id for action in actions if action.action_id in self.vetoes] if self.vetoes else []
 
-    def note_objection(self, now_ms: int, action_ids: Sequence[str]) -> None:
-        """Record the actions for which this validator has refused to prevote a block, so that its proposer is told."""
-        self._objected_ids, self._objected_until_ms = tuple(action_ids[:MAX_SUBJECTS]), now_ms + NOTICE_VALID_MS
-        self._publish_at_ms = now_ms
-
     def is_contested(self, height: int) -> bool:
         """Return whether a block of this height has a vetoed action."""
         return any(self.find_vetoed(case.batch.actions) for case in self.disputes.cases_at(height))
@@ -298,7 +229,7 @@ class SetAsideTracker:
         The round must have failed, so a liar alone achieves nothing. The next proposer may have decided the height
         before the notice arrives.
         """
-        objected = {action_id for _, notice in self._heard.values() for action_id in notice.vetoed_ids}
+        objected = self.failures.vetoed_by_others()
         for case in self.disputes.own_failed_cases() if objected else ():
             for action in case.batch.actions:
                 if action.action_id in objected and action.action_id in self.mempool:
@@ -306,15 +237,10 @@ class SetAsideTracker:
 
     def _expire(self, now_ms: int) -> None:
         self.vetoes.expire(now_ms)
+        self.failures.expire(now_ms)
         for action_id, gap in list(self._gaps.items()):
             if gap.until_ms <= now_ms or not self._notices.is_named(action_id):
                 del self._gaps[action_id]
-        for action_id in [action_id for action_id in self._failures if not self._is_announcing(action_id)]:
-            del self._failures[action_id]
-        for author_id in [author_id for author_id, (until_ms, _) in self._heard.items() if until_ms <= now_ms]:
-            del self._heard[author_id]
-        if self._objected_until_ms <= now_ms:
-            self._objected_ids = ()
 
 
 def _build_gap(entry: PendingAction, now_ms: int, *, waited_ms: int) -> _Gap:
@@ -327,5 +253,5 @@ def _build_gap(entry: PendingAction, now_ms: int, *, waited_ms: int) -> _Gap:
         nonce=action.nonce,
         signed_before_ms=action.timestamp_ms + waited_ms if has_clock else None,
         last_nonce=action.nonce,
-        until_ms=now_ms + GAP_MS,
+        until_ms=now_ms + ANNOUNCEMENT_MS,
     )

@@ -30,8 +30,8 @@ from agentworld_core.ledger.dispute_notices import (
 )
 from agentworld_core.ledger.disputes import is_next_beat
 from agentworld_core.ledger.execution_report import ExecutionReport, create_report
+from agentworld_core.ledger.failure_notices import FailureNotice
 from agentworld_core.ledger.omissions import SetAside
-from agentworld_core.ledger.set_aside import FailureNotice
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.omissions import OmissionExchange, identify_author
 from agentworld_node.consensus.veto_file import VetoFile
@@ -65,6 +65,7 @@ class DisputeExchange:
         self._topic = topic(self.ledger.genesis.world_id, "consensus.disputes")
         self._tracker = self.executor.disputes
         self._set_aside = self.executor.set_aside
+        self._failures = self._set_aside.failures
         self._owes_report = asyncio.Event()
         self._may_owe_trial = asyncio.Event()
         self.veto_file.load()
@@ -82,7 +83,7 @@ class DisputeExchange:
         if not notices.is_settled(action_id):
             return None
         sides = notices.agreed_sides(monotonic_ms(), action_id, self.ledger.next_directory())
-        return None if sides is None else self._set_aside.build_error(action_id, sides)
+        return None if sides is None else self._failures.build_error(action_id, sides)
 
     def _receive(self, peer_id: str, payload: bytes) -> bool:
         try:
@@ -92,7 +93,7 @@ class DisputeExchange:
                 self._count_notice(author_id, decode(DisputeNotice, payload, limit=MAX_MESSAGE_BYTES))
             elif kind is FailureNotice:
                 notice = decode(FailureNotice, payload, limit=MAX_MESSAGE_BYTES)
-                self._set_aside.receive(monotonic_ms(), notice, author_id=author_id)
+                self._failures.receive(monotonic_ms(), notice, author_id=author_id)
             else:
                 report = decode(ExecutionReport, payload, limit=MAX_MESSAGE_BYTES)
                 self._tracker.add_report(monotonic_ms(), author_id, report=report)
@@ -117,7 +118,7 @@ class DisputeExchange:
         """Execute the actions at which a proposer has failed in a worker thread, one at a time."""
         while True:
             await self._may_owe_trial.wait()
-            while (trial := self._set_aside.take_trial(monotonic_ms(), self.ledger.chain.next_height)) is not None:
+            while (trial := self._failures.take_trial(monotonic_ms(), self.ledger.chain.next_height)) is not None:
                 if await self.executor.fails_to_execute(trial.action):
                     action_id = trial.action.action_id
                     self._set_aside.confirm_failure(monotonic_ms(), action_id, proposer_id=trial.proposer_id)
@@ -158,7 +159,7 @@ class DisputeExchange:
         if notice is not None:
             self._count_notice(self.node_id, notice)
         # The failures go first, because they have the details for the error that the other notice may cause.
-        for message in filter(None, (*review.reports, self._set_aside.take_due_notice(monotonic_ms()), notice)):
+        for message in filter(None, (*review.reports, self._failures.take_due_notice(monotonic_ms()), notice)):
             await publish(self.network, self._topic, encode(message))
 
     def _drop_repeats(self) -> None:
@@ -184,7 +185,7 @@ class DisputeExchange:
                 continue
             if is_validator:
                 self._set_aside.note_dropped(monotonic_ms(), subject, sides=sides)
-            error = self._set_aside.build_error(subject, sides)
+            error = self._failures.build_error(subject, sides)
             self._drop(subject, error)
             if sides != SUCCESSOR:
                 problem = f"{error.message.replace('the action', f'action {subject}', 1)}; {error.administrator_remedy}"
