@@ -1,18 +1,20 @@
-"""Read an external world from a program, to fork it or to run its actions again."""
+"""Read an external world, for the commands and for programs that fork it or run its actions again."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing
+from contextlib import AbstractContextManager, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, TypeVar
 
+from agentworld.file_tracking import find_trackers, untracked
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
@@ -20,11 +22,14 @@ from agentworld_client.errors import GatewayError, VerificationFailed, is_addres
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
 from agentworld_client.util.child_process import agentworld_command
+from agentworld_client.util.extras import how_to_install
+from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode
-from agentworld_core.errors import InvalidField, NotAvailable, NotFound
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
+from agentworld_node.util.interpreter import explain_import_error
 
 _T = TypeVar("_T")
 
@@ -48,15 +53,19 @@ def read_state(
         raise InvalidField("must be a whole number, 0 or more", field="height", value=height)
     if genesis_hash is not None:
         check_hash(genesis_hash, field="genesis_hash")
-    options = {"height": height, "genesis-hash": genesis_hash}
     if bucket or place.startswith("s3://"):
-        return _read_with_fork_command({"bucket": place, "region": region, **options})
+        return _read_bucket({"bucket": place, "region": region, "height": height, "genesis-hash": genesis_hash})
 
     async def read() -> FirstState:
         async with open_source(place, token=token, ca_file=ca_file) as source:
             return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
 
-    return run_to_completion(read())
+    try:
+        return run_to_completion(read())
+    except AgentWorldError as error:
+        if isinstance(error, VerificationFailed | NotAvailable) or not os.path.isdir(place):
+            raise
+        raise GatewayError(error.as_dict(), status=0) from error  # programs catch this class for a data directory
 
 
 def run_to_completion(coroutine: Coroutine[Any, Any, _T]) -> _T:
@@ -75,28 +84,51 @@ def _has_event_loop() -> bool:
 
 
 @asynccontextmanager
-async def open_source(place: str, *, token: str | None, ca_file: Path | str | None) -> AsyncIterator[WorldSource]:
+async def open_source(
+    place: str, *, token: str | None = None, ca_file: Path | str | None = None
+) -> AsyncIterator[WorldSource]:
     """Open a node's address, an archive or a data directory. Raises NotFound if ``place`` is none of these."""
-    if bool(place) and await asyncio.to_thread(Path(place).is_dir):
-        from agentworld_node.ledger.offline import DataDirSource  # it needs the extra `node`
-
-        with closing(DataDirSource(Path(place))) as directory:
-            yield directory
-    elif await asyncio.to_thread(Path(place).is_file):
-        with ArchiveSource(Path(place)) as archive:
-            yield archive
-    elif is_address(place):
+    if _is_remote(place):
         async with GatewayClient(place, token=token, ca_file=ca_file) as client:
             yield client
     else:
+        with _open_path(place) as source:
+            yield source
+
+
+def _is_remote(place: str) -> bool:
+    return place.lower().startswith(("http://", "https://")) or (not Path(place).exists() and is_address(place))
+
+
+def _open_path(place: str) -> AbstractContextManager[WorldSource]:
+    if Path(place).is_file():
+        return ArchiveSource(Path(place))
+    if not os.path.isdir(place):
         remedy = "pass a node's address, a data directory or an archive"
         raise NotFound("no such file or directory", field="source", value=place, remedy=remedy)
+    try:
+        from agentworld_node.ledger.offline import DataDirSource
+    except ImportError as error:
+        message = f"reading a data directory needs the packages of a node: {error}"
+        missing = NotAvailable(message, field="source", value=place, remedy=f"install them{how_to_install('node')}")
+        raise explain_import_error(error) or missing from error
+    # The input of a sweep is the whole directory, because another node in it may be the furthest ahead next time. If
+    # the sweep saw our connection to the database, it would stop at the next block of a running world.
+    trackers = find_trackers()
+    try:
+        with untracked():
+            for tracker in trackers:
+                tracker.note("database", place)
+            return closing(DataDirSource(Path(place)))
+    except OSError as error:
+        raise system_refused(error) from error
 
 
-def _read_with_fork_command(options: dict[str, object]) -> FirstState:
-    """Read the state from a data directory or a bucket by running ``agentworld fork`` in a subprocess.
+def _read_bucket(options: dict[str, object]) -> FirstState:
+    """Read the state from a bucket by running ``agentworld fork`` in a subprocess.
 
-    Only the node package can read these formats. Errors of the subprocess are raised as the matching exceptions.
+    In this process, a thread of obstore could abort the program at its exit. Errors of the subprocess are raised as the
+    matching exceptions.
     """
     with tempfile.TemporaryDirectory() as temp_dir:
         flags = {**options, "as": "read-into-a-program", "data": Path(temp_dir, "world"), "output": "json"}

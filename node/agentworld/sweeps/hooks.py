@@ -262,11 +262,9 @@ def _on_library(_caller: _Caller, path: Any) -> _Accesses:
         yield "file", path
 
 
-def _on_subprocess(caller: _Caller, program: Any = "fork", arguments: Any = (), *_: object) -> _Accesses:
-    if caller.package in OUR_PACKAGES:  # agent-world reads a data directory in a child process
-        paths = [str(argument).removeprefix("--source=") for argument in arguments[4:]]
-        yield from (("database", path) for path in paths if os.path.isdir(path))
-    elif not any(function.endswith(".<module>") for function in caller.functions):  # a library probes the machine
+def _on_subprocess(caller: _Caller, program: Any = "fork", *_: object) -> _Accesses:
+    is_import = any(function.endswith(".<module>") for function in caller.functions)  # a library probes the machine
+    if caller.package not in OUR_PACKAGES and not is_import:
         yield "subprocess", os.fsdecode(program or "shell").strip().partition(" ")[0]
 
 

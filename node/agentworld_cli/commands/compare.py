@@ -7,12 +7,12 @@ from typing import Annotated, Any
 import typer
 from rich.text import Text
 
+from agentworld.sources import open_source
 from agentworld_cli.app import NOT_VERIFIED, Answer, app, command
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, SourceOption
 from agentworld_cli.output import brief_text, console, outcome_text, print_pairs, print_rows, value_text
 from agentworld_cli.progress import Advance, progress_bar
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.divergence import Comparison, Divergence, Verdict, compare
 from agentworld_client.audit.fork_comparison import ForkComparison, compare_forks
 from agentworld_client.audit.state_summary import compare_states

@@ -17,6 +17,7 @@ from agentworld.debugging.local_rules import LocalRules
 from agentworld.debugging.observing import Observer
 from agentworld.debugging.results import Rerun
 from agentworld.debugging.summary import RangeSummary
+from agentworld.sources import open_source
 from agentworld_cli.app import DIFFERENT, INTERRUPTED, NOTHING_CHECKED, Answer, app, command
 from agentworld_cli.debug.report import describe_file, print_difference, print_rerun
 from agentworld_cli.debug.target import FIELD, parse_target, resolve_target
@@ -27,7 +28,6 @@ from agentworld_cli.local_worlds import default_base_dir, project_world, rule_fi
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, OutputOption, Settings, SourceOption
 from agentworld_cli.output import errors
 from agentworld_cli.progress import progress_bar
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.checkpoint import is_missing
 from agentworld_client.audit.history import state_at
 from agentworld_client.audit.inspector import check_trusted

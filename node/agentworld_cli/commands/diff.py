@@ -7,11 +7,11 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_cli.output import brief_text, console, print_rows
 from agentworld_cli.progress import progress_bar
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.audit.state_diff import KeyChange, changes_between
 

@@ -13,12 +13,12 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld.sources import open_source
 from agentworld_cli.app import FAILED, Answer, command, command_group
 from agentworld_cli.governance.directory_diff import diff_directories, difference_rows
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_cli.output import console, print_pairs, print_rows
 from agentworld_cli.progress import progress_bar
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient

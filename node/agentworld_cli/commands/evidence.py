@@ -13,10 +13,10 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_cli.output import print_pairs, print_rows
-from agentworld_cli.world_sources import open_source
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient

@@ -7,12 +7,12 @@ from typing import Annotated
 
 import typer
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_cli.output import print_pairs
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.export import export as export_archive
 
 

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.genesis_options import FuelLimit, Seed, genesis_fields
@@ -26,7 +27,7 @@ from agentworld_cli.options import (
 from agentworld_cli.output import print_pairs
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_bucket_source, open_source
+from agentworld_cli.world_sources import open_bucket_source
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted

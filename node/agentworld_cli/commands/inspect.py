@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 from rich.markup import escape
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.formats import print_line
 from agentworld_cli.json_values import HEX, render
@@ -19,7 +20,6 @@ from agentworld_cli.output import console, print_pairs, print_rows, value_text
 from agentworld_cli.own_agent import connect_agent, connect_as_player, require_agent_of_token
 from agentworld_cli.suggestions import format_command
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_source
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.errors import GatewayError
 from agentworld_client.events import Event

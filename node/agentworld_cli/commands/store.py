@@ -9,12 +9,12 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
+from agentworld.sources import open_source
 from agentworld_cli.app import FAILED, NOT_VERIFIED, Answer, command, command_group
 from agentworld_cli.options import NODE_DATA
 from agentworld_cli.output import console, print_pairs, print_rows
 from agentworld_cli.suggestions import format_command
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_source
 from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.waiver import create_waiver
 from agentworld_node.maintenance.check import CheckReport

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from agentworld.sources import open_source
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.options import (
     DEFAULT_GATEWAY,
@@ -19,7 +20,7 @@ from agentworld_cli.options import (
 )
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox, print_verification_report
-from agentworld_cli.world_sources import open_bucket_source, open_source
+from agentworld_cli.world_sources import open_bucket_source
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import BundleStore, Verifier
 

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import errno
 import json
 import pickle
+import sys
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from agentworld import world as worlds
+from agentworld.debugging import rerun
 from agentworld.world import World
 from agentworld_cli.app import app
-from agentworld_client.errors import VerificationFailed
+from agentworld_client.errors import GatewayError, VerificationFailed
 from agentworld_client.keys import generate
 from agentworld_client.submit import Agent
-from agentworld_core.errors import AgentWorldError, Unauthorized
+from agentworld_client.util.os_errors import SystemRefused
+from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthorized
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 ROOT_LABEL = "state root"
@@ -136,9 +140,33 @@ def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, te
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
     with pytest.raises(VerificationFailed, match="must be 0000"):
         World.from_source(tmp_path / "data", genesis_hash="0" * 64)
-    with pytest.raises(AgentWorldError) as caught:
+    with pytest.raises(GatewayError) as caught:
         World.from_source(tmp_path / "data" / "log")
     assert str(caught.value) == text_snapshot
+
+
+def test_a_damaged_data_directory_is_reported_with_its_code(tmp_path):
+    (tmp_path / "world.sqlite").write_text("not a database" * 100)
+    with pytest.raises(GatewayError) as caught:
+        World.from_source(tmp_path)
+    assert caught.value.code == "world_file_damaged"
+
+
+@pytest.mark.parametrize("read", [World.from_source, lambda source: rerun(source, 1)], ids=["fork", "debugger"])
+class TestUnreadableDataDirectory:
+    def test_a_missing_package_names_the_extra(self, read, tmp_path, monkeypatch):
+        monkeypatch.setitem(sys.modules, "agentworld_node.ledger.offline", None)
+        with pytest.raises(NotAvailable, match=r"install .*\[node\]"):
+            read(tmp_path)
+
+    def test_an_error_of_the_system_has_a_code(self, read, tmp_path, monkeypatch):
+        def deny(path):
+            raise PermissionError(errno.EACCES, "Permission denied", str(path))
+
+        monkeypatch.setattr("agentworld_node.ledger.offline.find_data_dir", deny)
+        with pytest.raises(AgentWorldError) as caught:
+            read(tmp_path)
+        assert caught.value.code == SystemRefused.code
 
 
 @pytest.mark.parametrize(

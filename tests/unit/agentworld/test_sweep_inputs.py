@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pandas as pd
 import pytest
+from typer.testing import CliRunner
 
 from agentworld.experiments import batch_run
 from agentworld.file_tracking import untracked
@@ -25,6 +26,7 @@ from agentworld.sweeps.memory import Memory
 from agentworld.sweeps.recording import Recorder
 from agentworld.sweeps.versions import Versions
 from agentworld.world import World
+from agentworld_cli.app import app
 
 HEAD = """
 import contextlib, functools, glob, os, runpy, sqlite3, subprocess, tempfile
@@ -250,6 +252,31 @@ def test_an_archive_is_an_input():
         os.replace(f"{n}.tar", "w.tar")
         rows = sweep(iterations=1)
         assert (values(rows), sweep(iterations=1)) == ([n], rows)
+
+
+def create_data_directory(path, agents):
+    world = World()
+    for number in range(agents):
+        world.agent(f"a{number}")
+    world.export(f"{agents}.tar")
+    assert CliRunner().invoke(app, ["import", f"{agents}.tar", "--data", path]).exit_code == 0
+
+
+@pytest.mark.slow
+def test_every_node_in_the_directory_of_a_world_is_an_input():
+    define("World.from_source('w').value('agent/a1') is not None")
+    for agents in (1, 20):
+        create_data_directory(f"w/nodes/n{agents}/data", agents)
+        rows = sweep(iterations=1)
+        assert (values(rows), sweep(iterations=1)) == ([agents > 1], rows)
+
+
+@pytest.mark.slow
+def test_a_data_directory_that_changes_during_a_sweep_only_causes_a_warning():
+    create_data_directory("w", 1)
+    define("World.from_source('w') and os.utime('w/world.sqlite', (seed, seed))")
+    with pytest.warns(UserWarning, match="w was not the same for all runs"):
+        assert len(sweep()) == 2
 
 
 @pytest.mark.slow

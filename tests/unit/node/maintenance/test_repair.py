@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_cli.world_sources import open_source
+from agentworld.sources import open_source
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.ledger import rebuild
