@@ -41,8 +41,12 @@ DELAY_SECONDS = 0.03
 VERIFY_PROGRAM = """
 import asyncio, json, pathlib, sys
 from agentworld_client.audit.verifier import Verifier
-from agentworld_cli.bucket_restore import open_bucket
-from agentworld_supervisor.manifests import documents_in
+try:  # the release's names come first, because its process can also import the packages of this checkout
+    from agentworld_node.cli.bucket_restore import open_bucket
+    from agentworld_node.supervisor.manifests import documents_in
+except ModuleNotFoundError:
+    from agentworld_cli.bucket_restore import open_bucket
+    from agentworld_supervisor.manifests import documents_in
 async def main():
     documents = documents_in([pathlib.Path(sys.argv[2])])
     async with open_bucket(None, documents, region="", genesis_hash=None) as (source, _):

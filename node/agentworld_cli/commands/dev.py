@@ -1,7 +1,7 @@
 """The ``agentworld dev`` command: hot reloading of rules.
 
-The command chooses a world (``cli.dev.target``), starts it if necessary, and runs a reload session
-(``cli.dev.session``) against it.
+The command chooses a world (``agentworld_cli.dev.target``), starts it if necessary, and runs a reload session
+(``agentworld_cli.dev.session``) against it.
 """
 
 from __future__ import annotations

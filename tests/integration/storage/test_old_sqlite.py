@@ -18,7 +18,13 @@ pytestmark = [pytest.mark.integration, needs_linux("LD_PRELOAD")]
 
 REPOSITORY = Path(__file__).parents[3]
 LIBRARY = REPOSITORY / "build" / "old-sqlite" / "libsqlite3.so.0"
-STORE_TESTS = ("storage", "maintenance", "alerts/test_queue.py", "ledger/test_resumable_startup.py")
+STORE_TESTS = (
+    "node/storage",
+    "node/maintenance",
+    "node/alerts/test_queue.py",
+    "node/ledger/test_resumable_startup.py",
+    "cli/commands/test_store.py",
+)
 
 
 @pytest.fixture
@@ -52,6 +58,6 @@ def python(environment: dict[str, str], *arguments: str) -> str:
 def test_the_stores_work_with_the_oldest_supported_sqlite(environment: dict[str, str], tmp_path: Path) -> None:
     version = python(environment, "-c", "import sqlite3; print(sqlite3.sqlite_version_info[:2])")
     assert version.strip() == str(MIN_SQLITE)
-    paths = [f"tests/unit/node/{name}" for name in STORE_TESTS]
+    paths = [f"tests/unit/{name}" for name in STORE_TESTS]
     options = ("-q", "-m", "not slow and not long", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}")
     python(environment, "-m", "pytest", *options, *paths)

@@ -17,8 +17,11 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import DataDirLocked
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.ledger.chains import Chain
+from tests.unit.node.maintenance.conftest import chain, folder, made_folder
 from tests.unit.node.maintenance.data_dirs import needed_blobs
 from tests.unit.node.storage.damage import lose_blob
+
+__all__ = ["chain", "folder", "made_folder"]
 
 
 def invoke(*words: object) -> Result:
