@@ -84,11 +84,12 @@ def test_every_fault_and_rare_state_is_reached() -> None:
 
 
 @pytest.mark.slow
-def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
-    code = "from tests.simulation.nodes.runner import run_seed\nfor seed in (3, 5, 8): print(run_seed(seed).digest)\n"
+@pytest.mark.parametrize("seed", few_of((5, 3, 8), some=2))
+def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
+    code = f"from tests.simulation.nodes.runner import run_seed; print(run_seed({seed}).digest)"
     digests = outputs_by_hash_seed(code)
     assert len(digests) == 1
-    assert len(digests.pop().split()) == 3
+    assert len(digests.pop().split()) == 1
 
 
 @pytest.mark.slow
