@@ -313,6 +313,9 @@ class MemoryNetwork:
     def connected(self) -> tuple[str, ...]:
         return tuple(sorted(peer.peer_id for peer in self._hub.peers_of(self)))
 
+    def link(self, peer_id: str) -> Link | None:
+        return self.links().get(peer_id)
+
     def links(self) -> Mapping[str, Link]:
         links = {peer.peer_id: self._hub.link(self, peer) for peer in self._hub.peers_of(self)}
         return {peer_id: replace(link, **self.link_overrides.get(peer_id, {})) for peer_id, link in links.items()}

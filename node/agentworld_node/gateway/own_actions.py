@@ -194,17 +194,19 @@ class OwnActions:
     async def _flush(self) -> None:
         """Send as much as the links take. An outbox for all nodes follows the actions that only the leader has."""
         now = time.monotonic()
-        self._update_peers()
         entries = [entry for entry in self._outbox if entry.action.action_id in self._pending]
         if entries:
             self._pause_ends_at = now + GOSSIP_PAUSE_SECONDS
-        is_for_all = self._is_outbox_for_all or now >= self._leader_deadline() or bool(self._backlogs())
-        self._outbox, self._is_outbox_for_all = [], False
-        if not is_for_all and self._send_to_leader(entries):
+        if not self._is_for_all(now):
+            self._update_leader()  # this may find that the leader has lost actions
+        if not self._is_for_all(now) and self._send_to_leader(entries):
+            self._outbox = []
             for entry in entries:
                 self._leader_only[entry.action.action_id] = entry, now + LEADER_FIRST_SECONDS
             self._set_timer()
             return
+        self._update_peers()
+        self._outbox, self._is_outbox_for_all = [], False
         for peer_id, peer in self._receivers.items():
             self._send_missing(peer_id, peer)
         earlier, self._leader_only = [entry for entry, _ in self._leader_only.values()], {}
@@ -219,6 +221,18 @@ class OwnActions:
         while self._backlog and (room := self._room()) >= min(self._backlog.bytes, MIN_PORTION_BYTES):
             await self._send_to_all(self._backlog.take(room))
         self._set_timer()
+
+    def _is_for_all(self, now: float) -> bool:
+        return self._is_outbox_for_all or now >= self._leader_deadline() or bool(self._backlogs())
+
+    def _update_leader(self) -> None:
+        """Read only the leader's link, unless it is new or has lost messages. ``check_links`` watches the others."""
+        peer, link = self._receivers.get(self._leader_id), self._network.link(self._leader_id)
+        known = (peer.window.link.connection, peer.dropped_messages) if peer else None
+        if peer and link and (link.connection, link.dropped_messages) == known:
+            peer.window.update(link, monotonic_ms())
+        elif self._leader_id != self._network.peer_id:
+            self._update_peers()
 
     def _update_peers(self) -> None:
         """Read the state of the links, and queue the pending actions for each receiver that may have lost some."""

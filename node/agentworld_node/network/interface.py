@@ -220,6 +220,9 @@ class Network(Protocol):
     def connected(self) -> tuple[str, ...]:
         """Return the sorted ids of the peers that have an open connection."""
 
+    def link(self, peer_id: str) -> Link | None:
+        """Return the state of the connection to one peer, or None if there is none. It may cost a system call."""
+
     def links(self) -> Mapping[str, Link]:
         """Return the state of each open connection, by peer id."""
 

@@ -469,6 +469,10 @@ class TlsNetwork:
     def connected(self) -> tuple[str, ...]:
         return self._connected
 
+    def link(self, peer_id: str) -> Link | None:
+        stream = self.streams.get(peer_id) or (self.libp2p.streams.get(peer_id) if self.libp2p else None)
+        return None if stream is None else stream.link()
+
     def links(self) -> Mapping[str, Link]:
         streams: dict[str, Stream] = {**(self.libp2p.streams if self.libp2p else {}), **self.streams}
         return {peer_id: stream.link() for peer_id, stream in streams.items()}

@@ -149,7 +149,7 @@ class PeerRequester:
         if not transfer.is_overdue(now, patience_ms=patience_ms, rival_rate=rival_rate):
             return False
         # The usual latency may have been measured before the link became slow or its queues filled up.
-        link = self.network.links().get(transfer.peer_id)
+        link = self.network.link(transfer.peer_id)
         round_trip_ms = 0 if link is None else min(link.round_trip_ms or 0, MAX_ROUND_TRIP_MS)
         return now - transfer.started_ms >= 2 * round_trip_ms
 

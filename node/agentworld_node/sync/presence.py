@@ -77,7 +77,7 @@ class Presence:
         if overdue_ms < 0:
             return True
         # Other traffic is not enough: a member that has lost its blocks answers pings, but announces no head.
-        link = self._network.links().get(member.peer_id)
+        link = self._network.link(member.peer_id)
         if link is None or link.silent_ms >= LIVENESS_TIMEOUT_MS:
             return False
         return link.is_receiving or overdue_ms < (link.round_trip_ms or 0)

@@ -55,10 +55,11 @@ async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: G
     await one.request(two.peer_id, ECHO, bytes(100_000), timeout=PATIENCE)
     await eventually(lambda: one.links()[two.peer_id].round_trip_ms is not None)
     await eventually(lambda: one.links()[two.peer_id].undelivered_bytes == 0)
-    link = one.links()[two.peer_id]
+    link = one.link(two.peer_id)
     assert min(link.sent_bytes, link.received_bytes) >= 100_000
     await two.stop()
     await eventually(lambda: not one.links())
+    assert one.link(two.peer_id) is None
 
 
 async def test_message_is_delivered_once(nets: Group) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -194,6 +195,30 @@ class TestLeaderFirst:
             if reason == "node stops":
                 await cancel_task("gossip-actions")
             await eventually(lambda: other == leader == [MOVES[0], *later])
+
+    async def test_an_action_for_the_leader_alone_reads_no_other_link(self, tmp_path: Path) -> None:
+        async with rig(tmp_path) as it:
+            role, leader, _ = await self.start(it)
+            role._own_actions.check_links = Mock()
+            await role.submit(MOVES[:1], will_wait=True)
+            role._own_actions._network = network = Mock(wraps=it.network, peer_id=it.network.peer_id)
+            await role.submit(MOVES[1:2], will_wait=True)
+            await eventually(lambda: leader == MOVES[:2])
+            network.links.assert_not_called()
+
+    @pytest.mark.parametrize("loss", ["connection", "dropped_messages"])
+    async def test_a_leader_that_may_have_lost_an_action_gets_it_before_a_later_one(
+        self, tmp_path: Path, loss: str
+    ) -> None:
+        async with rig(tmp_path) as it:
+            role, leader, other = await self.start(it)
+            role._own_actions.check_links = Mock()
+            await role.submit(MOVES[:1], will_wait=True)
+            await eventually(lambda: leader == MOVES[:1])
+            leader.clear()
+            it.network.link_overrides["peer-a"] = {loss: 1000}
+            await role.submit(MOVES[1:2], will_wait=True)
+            await eventually(lambda: leader == other == MOVES[:2])
 
     @pytest.mark.parametrize("reason", ["leader is not connected", "world is busy"])
     async def test_an_action_goes_to_all_nodes_at_once(self, tmp_path: Path, reason: str) -> None:
