@@ -59,7 +59,9 @@ def build_settings(secrets_dir: Path, port: int) -> NodeSettings:
 
 def create_uploader(ledger: Ledger, secrets_dir: Path, *, port: int) -> BucketUploader:
     settings = SettingsFile("", read_settings, initial=build_settings(secrets_dir, port))
-    return BucketUploader(ledger=ledger, settings=settings)
+    uploader = BucketUploader(ledger=ledger, settings=settings)
+    ledger.on_commit(uploader.committed)
+    return uploader
 
 
 async def run_until_complete(uploader: BucketUploader) -> None:

@@ -28,11 +28,14 @@ from agentworld_client.bucket.layout import (
     read_page,
 )
 from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup.blob_upload import list_blobs_to_upload, scan_missing_blobs, upload_blobs
+from agentworld_node.backup.schedule import Turn
+from agentworld_node.backup.segment_writer import writes_segments
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
@@ -51,12 +54,21 @@ def divergence_error(place: str) -> DivergentHistory:
     return DivergentHistory(message, field="spec.storage.objectStore", remedy=remedy)
 
 
+async def uses_segments(ledger: Ledger, store: ObjectStore) -> bool:
+    """Return whether new blocks must be written as segments."""
+    # Readers ignore new index pages once there is a head, so a node that lags behind the upgrade must not add any.
+    return writes_segments(ledger) or await SegmentReader(store, ledger.genesis_hash).head() is not None
+
+
 @dataclass(eq=False, kw_only=True)
 class BucketIndex:
     """Maintains the block index in the backup bucket, which lists the hashes of the block at each height.
 
     It appends the blocks that this node has uploaded, and never replaces a block that is already listed.
     """
+
+    follows_schedule = False
+    """Whether blocks wait until ``schedule`` makes them due. Otherwise each poll uploads them."""
 
     ledger: Ledger
     store: ObjectStore
@@ -88,6 +100,15 @@ class BucketIndex:
 
     async def refresh(self) -> None:
         """Learn which blocks other nodes have written. Index pages need no request, because an append reads them."""
+
+    async def is_superseded(self) -> bool:
+        """Return whether blocks are waiting that must be written in a newer layout."""
+        return self.height < self.ledger.height and await uses_segments(self.ledger, self.store)
+
+    def shutdown_delays(self, _turn: Turn, /) -> list[float]:
+        """Return the pause before each pass of the last upload."""
+        # Nodes that shut down together may overwrite each other's page, so check it again after all have written.
+        return [0.0, 2 * READ_BACK_DELAY_SECONDS]
 
     async def _count_rows(self) -> int:
         """Return the height up to which the index pages have no gap."""

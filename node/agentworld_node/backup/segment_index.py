@@ -33,7 +33,8 @@ from agentworld_client.bucket.layout import (
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable, NotFound, StateMismatch
-from agentworld_node.backup.index import BucketIndex, divergence_error
+from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex, divergence_error
+from agentworld_node.backup.schedule import Turn
 from agentworld_node.backup.segment_writer import SegmentWriter, find_gaps
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 
@@ -47,6 +48,8 @@ MAX_SCANNED_BLOCKS = 256
 @dataclass(eq=False, kw_only=True)
 class SegmentIndex(BucketIndex):
     """Continues the bucket's chain with segments, after the index pages that it may have from an older protocol."""
+
+    follows_schedule = True
 
     def __post_init__(self) -> None:
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
@@ -87,6 +90,14 @@ class SegmentIndex(BucketIndex):
             # If the bucket has lost its last segments, the head still names their blocks.
             if head != self._seen_head:
                 await self._adopt(max(self.tip, head.height), head)
+
+    async def is_superseded(self) -> bool:
+        """Return False, because segments are the newest layout."""
+        return False
+
+    def shutdown_delays(self, turn: Turn, /) -> list[float]:
+        """Return one pause, with which the last writer goes first if all nodes shut down together."""
+        return [0.0 if turn.streak else turn.draw * READ_BACK_DELAY_SECONDS]
 
     async def upload_through(self, newest: int) -> None:
         """Append some or all of the blocks up to ``newest``. Raises DivergentHistory if the bucket has others."""

@@ -20,7 +20,6 @@ from typing import TypeVar
 
 from agentworld_client.bucket.layout import first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
-from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_client.bucket.source import BucketSource, list_worlds
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
@@ -29,11 +28,10 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.recovery_point import recovery_point_ms
-from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex
+from agentworld_node.backup.index import BucketIndex, uses_segments
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
-from agentworld_node.backup.segment_writer import writes_segments
 
 log = logging.getLogger(__name__)
 
@@ -161,7 +159,6 @@ class BucketUploader(BucketReader):
 
     async def run(self) -> None:
         """Upload new blocks and missing blobs until canceled. Bucket errors are recorded in ``problem`` and retried."""
-        self.ledger.on_commit(self._note_commit)
         spec = self.spec()
         while True:
             if spec != self.spec():
@@ -180,7 +177,8 @@ class BucketUploader(BucketReader):
             self.scanned_spec = None  # the bucket may be emptied or replaced while it is being fixed
             await asyncio.sleep(RETRY_SECONDS if self.problem else min(MAX_POLL_SECONDS, 2 * SEGMENT_POLL_SECONDS))
 
-    def _note_commit(self, bundle: BlockBundle) -> None:
+    def committed(self, bundle: BlockBundle) -> None:
+        """Record the time and size of a new block. Its batch has kept the encoding that the ledger has stored."""
         if self.spec() is None:
             return
         block = bundle.block
@@ -239,16 +237,9 @@ class BucketUploader(BucketReader):
     async def _upload_remaining(self, spec: ObjectStoreSpec) -> None:
         with self.open_for_writing(spec) as store:
             index = await self._choose_index(store)
-            if isinstance(index, SegmentIndex):
-                # If all nodes shut down together, the last writer goes first.
-                delays = [0.0 if self._turn.streak else self._turn.draw * READ_BACK_DELAY_SECONDS]
-                if self._has_loss and self._listed[0] == spec:
-                    index.first_missing = self.height + 1
-            else:
-                # Nodes that shut down together may overwrite each other's index page, so we check it a second time,
-                # after all of them have written.
-                delays = [0.0, 2 * READ_BACK_DELAY_SECONDS]
-            for delay in delays:
+            if self._has_loss and self._listed[0] == spec:
+                index.first_missing = self.height + 1
+            for delay in index.shutdown_delays(self._turn):
                 await asyncio.sleep(delay)
                 await index.load()
                 while await self._upload_new_blocks(index, spec, at_once=True):
@@ -261,12 +252,8 @@ class BucketUploader(BucketReader):
         return open_store(spec, self.secrets, world_id, checksums=checksums, ca_bundle=self.ca_bundle)
 
     async def _choose_index(self, store: ObjectStore) -> BucketIndex:
-        kind = SegmentIndex if await self._uses_segments(store) else BucketIndex
+        kind = SegmentIndex if await uses_segments(self.ledger, store) else BucketIndex
         return kind(ledger=self.ledger, store=store, settings=self.settings, on_progress=self._clear_problem)
-
-    async def _uses_segments(self, store: ObjectStore) -> bool:
-        # Readers ignore new index pages once there is a head, so a node that lags behind the upgrade must not add any.
-        return writes_segments(self.ledger) or await SegmentReader(store, self.ledger.genesis_hash).head() is not None
 
     def _clear_problem(self) -> None:
         self.problem = ""
@@ -302,8 +289,7 @@ class BucketUploader(BucketReader):
                 index.needs_scan = False
                 await index.load()
                 scan = index.scan()
-            adds_rows = not isinstance(index, SegmentIndex) and index.height < self.ledger.height
-            if adds_rows and await self._uses_segments(index.store):
+            if await index.is_superseded():
                 return
             if await self._upload_new_blocks(index, spec):
                 continue
@@ -323,7 +309,7 @@ class BucketUploader(BucketReader):
             await asyncio.sleep(self._poll_seconds(index))
 
     def _poll_seconds(self, index: BucketIndex) -> float:
-        if isinstance(index, SegmentIndex) and index.can_append:
+        if index.follows_schedule and index.can_append:
             return max(0.0, min(MAX_POLL_SECONDS, SEGMENT_POLL_SECONDS, self._seconds_until_due(index)))
         return random.random() * min(MAX_POLL_SECONDS, self.recovery_point_ms / 1000)  # noqa: S311 - not for security
 
@@ -332,7 +318,7 @@ class BucketUploader(BucketReader):
         after = index.height if after is None else after
         if after >= self.ledger.height:
             return math.inf
-        if not isinstance(index, SegmentIndex):
+        if not index.follows_schedule:
             return 0.0
         urgent_at = self._urgent[1] if after < self._urgent[0] else math.inf
         seconds = self.recovery_point_ms / 1000

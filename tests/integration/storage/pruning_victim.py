@@ -34,7 +34,7 @@ def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch,
     if layout == "objects":
         monkeypatch.setattr(segment_writer, "SEGMENTS_VERSION", sys.maxsize)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: LocalStore(folder / "bucket", mkdir=True))
-    monkeypatch.setattr("agentworld_node.backup.uploader.READ_BACK_DELAY_SECONDS", 0.0)
+    monkeypatch.setattr("agentworld_node.backup.segment_index.READ_BACK_DELAY_SECONDS", 0.0)
     monkeypatch.setattr(index, "READ_BACK_DELAY_SECONDS", 0.0)
     settings = settings_of(storage=StorageSpec(object_store=SPEC, prune_to_bucket=True), secrets_folder=str(folder))
     bucket = BucketUploader(ledger=ledger, settings=settings)

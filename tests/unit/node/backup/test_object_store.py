@@ -116,7 +116,7 @@ async def test_s3_errors_are_explained_with_a_remedy(
 async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("agentworld_node.backup.uploader.writes_segments", lambda _ledger: False)
+    monkeypatch.setattr("agentworld_node.backup.index.writes_segments", lambda _ledger: False)
     wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
     blob_id, taken = "ab" * 32, dict[str, bytes]()
 
@@ -144,7 +144,6 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
         first_height=1,
         height=1,
         failure=None,
-        on_commit=lambda _listener: None,
         retention=SimpleNamespace(keeps_history=True),
         blobs=lambda: iter(entries),
         blobs_at=lambda _height: [blob_id],

@@ -22,7 +22,7 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
-from agentworld_node.backup import index, schedule, segment_writer, uploader
+from agentworld_node.backup import index, schedule, segment_index, segment_writer, uploader
 from agentworld_node.consensus import validator
 from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
@@ -54,7 +54,7 @@ def store(monkeypatch: pytest.MonkeyPatch, layout: str) -> MemoryStore:
     monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
     monkeypatch.setattr(schedule, "MAX_TAKEOVER_SECONDS", 0.05)
-    for module in (index, uploader):
+    for module in (index, segment_index):
         monkeypatch.setattr(module, "READ_BACK_DELAY_SECONDS", 0.05)
     if layout == "blobs":
         monkeypatch.setattr(segment_writer, "SEGMENTS_VERSION", 99)
