@@ -204,6 +204,14 @@ def test_the_rest_of_a_crowd_shrinks_with_its_size(agents, rest_ms):
     assert shares.rest_until_ms == rest_ms
 
 
+@pytest.mark.parametrize(("at_ms", "rest_until_ms"), [(399, 400), (400, 800)])
+def test_an_agent_that_becomes_heavy_during_a_rest_does_not_extend_it(at_ms, rest_until_ms):
+    shares = WorkShares()
+    shares.charge([("ada", 3 * FULL)], 0, took_ms=100)
+    shares.charge([("bob", 3 * FULL)], at_ms, took_ms=100)
+    assert shares.rest_until_ms == rest_until_ms
+
+
 @pytest.mark.parametrize(("idle_ms", "is_heavy"), [(3000, True), (30_000, False)])
 def test_a_debt_outlasts_a_short_pause_and_a_cheap_call(idle_ms, is_heavy):
     shares = WorkShares()

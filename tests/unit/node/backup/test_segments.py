@@ -27,7 +27,9 @@ from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from agentworld_node.backup.schedule import Arrival, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
 from agentworld_node.backup.uploader import BucketUploader
+from agentworld_node.backup.verified_segments import verify_segments
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage.errors import BucketUnavailable
 from tests.unit.core.world.agents import register
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import settings_of
@@ -180,6 +182,24 @@ async def test_only_a_new_writer_asks_whether_the_parts_of_a_snapshot_exist(
     checked_put.assert_not_called()
     await bucket.filled(9)
     checked_put.assert_called()
+
+
+async def test_the_valid_blocks_of_a_second_copy_do_not_allow_pruning(bucket: Bucket) -> None:
+    node = await bucket.node(chain().bundles)
+    await (await bucket.node(second_copy())).upload_through(8)
+    with pytest.raises(BucketUnavailable):
+        await verify_segments(node.ledger, bucket, heights=range(1, 9))
+
+
+async def test_the_lost_results_of_a_large_block_are_uploaded_again_before_pruning(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (block_segment, segment_writer):
+        monkeypatch.setattr(module, "MAX_SEGMENT_BYTES", 1500)
+    node = await bucket.filled(8)
+    await bucket.lose(chain().bundles[2].block.receipts_root[-16:])
+    await verify_segments(node.ledger, bucket, heights=range(1, 9))
+    assert await bucket.restored() == chain().bundles[:8]
 
 
 async def write_as_settled_writer(node: SegmentIndex, *, is_urgent: bool = False) -> Turn:
