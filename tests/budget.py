@@ -1,8 +1,8 @@
 """Check the times that `make test` has recorded against its budget: ``python -m tests.budget FILE``.
 
 The limits are CPU seconds on the machine of docs/develop/testing.md. A fixed workload measures how much slower this
-machine was during the tests, and the limits grow by that ratio. A slow or busy machine therefore does not fail the
-check.
+machine was during the tests, and the limits grow by that ratio. A slow or busy machine therefore causes no warning.
+The ratio is only an estimate, so a violation never fails the command.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ TOTAL_SECONDS = 340.0
 """With collection and waiting, this much CPU time takes under four minutes on two cores."""
 SLOW_SECONDS = 0.5
 """The meaning of the marker ``slow``. Tests above it are listed."""
-FAILING_SECONDS = 3.0
-"""A test above it fails the check. The margin allows for imports and compilations that the first test pays for."""
+WARNING_SECONDS = 3.0
+"""A test above it gets a warning. The margin allows for imports and compilations that the first test pays for."""
 REFERENCE_SECONDS = 0.044
 """The result of ``times.time_workload`` on the machine for which the limits are stated."""
 
@@ -43,7 +43,7 @@ def check(costs: Mapping[str, Cost], slowdown: float) -> tuple[list[str], list[s
     violations = [
         f"{test_id} is too expensive; mark it slow, or quick if it is the only test of its feature"
         for test_id in expensive
-        if seconds[test_id] > FAILING_SECONDS
+        if seconds[test_id] > WARNING_SECONDS
     ]
     if total > TOTAL_SECONDS:
         violations.append(f"{report[0]}; mark its most expensive tests slow")
@@ -56,8 +56,8 @@ def main(path: Path) -> None:
     costs = read_costs(path)
     report, violations = check(costs, recorded_slowdown(costs))
     print("\n".join(report), flush=True)
-    if violations:
-        sys.exit("\n".join(violations))
+    for violation in violations:
+        print(f"warning: {violation}", file=sys.stderr)
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ def test_report_sums_each_file_over_all_stages_and_ranks_by_wall_time(tmp_path):
 
 
 def test_an_expensive_test_violates_the_budget_unless_it_was_chosen_or_the_machine_is_slow():
-    seconds = budget.FAILING_SECONDS + 1
+    seconds = budget.WARNING_SECONDS + 1
     costs = {"forgotten": Cost(call_cpu=seconds), "chosen": Cost(call_cpu=seconds, is_chosen=True), "cheap": Cost()}
     assert [violation.split()[0] for violation in budget.check(costs, 1.0)[1]] == ["forgotten"]
     report, violations = budget.check(costs, 2.0)
@@ -72,6 +72,8 @@ def write_run(path, periods):
 
 def test_budget_uses_the_speed_that_the_machine_had_during_the_tests(tmp_path, capsys):
     budget.main(write_run(tmp_path / "within", [(0.3, 12), (0.6, 6)]))
-    assert "after division by 8.00" in capsys.readouterr().out
-    with pytest.raises(SystemExit, match="mark its most expensive tests slow"):
-        budget.main(write_run(tmp_path / "over", [(0.35, 12), (0.7, 6)]))
+    report, warnings = capsys.readouterr()
+    assert "after division by 8.00" in report
+    assert not warnings
+    budget.main(write_run(tmp_path / "over", [(0.35, 12), (0.7, 6)]))
+    assert "mark its most expensive tests slow" in capsys.readouterr().err
