@@ -20,9 +20,9 @@ PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--s
   $(if $(ROTATE),--rotate=$(ROTATE))
 CLUSTER := hack/cluster/cluster
 
-# The demos need only a third of the development dependencies. They reuse the development environment if it exists.
+# The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
 DEMO_VENV := $(if $(wildcard $(VENV)/.installed),$(VENV),.venv-demo)
-DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),dev,node)
+DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),test,node)
 
 # Number of seeds that the simulators run.
 SEEDS ?= 20
@@ -62,13 +62,13 @@ demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLU
 
 ##@ Check it
 .PHONY: test
-test: setup kubernetes-tools ## The quick tests of all parts; needs only Python
+test: test-setup ## The quick tests of all parts; needs only Python
 	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed=$(PASSED_TESTS) \
 	  --record-times=$(TIMES) --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
 	@echo 'Slow tests and tests that need a cluster were left out. `make test-all` runs them too.'
 
 .PHONY: budget
-budget: ## Check the times of the last `make test` against its budget, and list the tests that should be marked slow
+budget: ## Warn if the last `make test` was over its budget, and list the tests that should be marked slow
 	@$(BIN)/python -m tests.budget $(TIMES_DIR)/test.tsv
 
 .PHONY: times
@@ -110,9 +110,9 @@ long: ## The tests that `make test-all` leaves out: a crash at every write, many
 	@$(CLUSTER) check
 	@$(MAKE) setup
 	@hack/stages --early cluster-build \
-	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
+	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" "compat chart LONG=1" \
 	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build \
-	  "other-engines LONG=1" "integration LONG=1" --beside "e2e LONG=1"
+	  "newest-python other-engines LONG=1" "cluster LONG=1" "integration LONG=1" --beside "e2e LONG=1"
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -267,6 +267,11 @@ release: setup cluster-build ## Build all release artifacts in dist/VERSION: pac
 .PHONY: setup
 setup: ## Set up the development environment and its system packages; a no-op when up to date
 	@hack/setup dev $(VENV)
+
+# The pipeline runs both installations at the same time. Unlike a background job, it stops on Ctrl-C.
+.PHONY: test-setup
+test-setup:
+	@python=$$(hack/setup --python); "$$python" hack/kubernetes-tools >&2 | hack/setup test $(VENV)
 
 .PHONY: kubernetes-tools
 kubernetes-tools: setup ## Install kube-apiserver, etcd and helm for the tests, if micromamba is available

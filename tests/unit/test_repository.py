@@ -229,18 +229,26 @@ def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
     assert not unmet, f"run make lock: requirements/{lock}.lock does not satisfy {unmet}"
 
 
+def test_the_lock_of_the_quick_tests_lacks_only_the_listed_development_packages() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"]
+    pins = locked_versions("test")
+    lacking = {requirement.name for requirement in map(Requirement, extras["dev"]) if not satisfied(requirement, pins)}
+    listed = (ROOT / "requirements/not-in-test.txt").read_text(encoding="utf-8")
+    assert lacking == {"agent-world", *re.findall(r"^[\w-]+", listed, flags=re.MULTILINE)}, "run make lock"
+
+
 def test_node_image_has_libp2p_and_the_mcp_server() -> None:
     assert locked_versions("node-image").keys() >= {*locked_versions("libp2p"), "mcp"}
 
 
-@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "test", "uv"])
 def test_lock_files_agree_with_the_dev_lock(lock: str) -> None:
     everything = locked_versions("dev")
     differing = {name: version for name, version in locked_versions(lock).items() if everything.get(name) != version}
     assert not differing, f"run make lock: requirements/{lock}.lock differs from dev.lock in {differing}"
 
 
-@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "dev"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "test", "uv", "dev"])
 def test_every_locked_package_has_a_hash_and_no_url(lock: str) -> None:
     """The package index is a setting of the installing machine, so lock files must not name one."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")
