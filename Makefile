@@ -106,12 +106,14 @@ test-with-cluster: ## The other stages of `make test-all`
 long: SEEDS = 100
 # The fault injection on Kubernetes needs direct access to the nodes, which kind does not give.
 long: export CLUSTER_PROVIDER = local
+# The build from source has the newest Kubernetes.
+long: export CLUSTER_BUILD = source
 long: ## The tests that `make test-all` leaves out: a crash at every write, many seeds, faults on Kubernetes
 	@$(CLUSTER) check
 	@$(MAKE) setup
 	@hack/stages --early cluster-build \
-	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" "compat chart LONG=1" \
-	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build \
+	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
+	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build "compat chart LONG=1" \
 	  "newest-python other-engines LONG=1" "cluster LONG=1" "integration LONG=1" --beside "e2e LONG=1"
 
 .PHONY: check
@@ -244,7 +246,7 @@ bench: setup ## Measure the table in docs/concepts/performance.md; BENCH=town,la
 
 ##@ Local cluster
 .PHONY: cluster-build
-cluster-build: ## Build the Kubernetes components, once (about 15 minutes, then cached)
+cluster-build: ## Install or compile the Kubernetes components, once (about 3 minutes, or 15 without micromamba)
 	@$(CLUSTER) build
 
 .PHONY: cluster-up
