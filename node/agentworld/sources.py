@@ -63,7 +63,8 @@ def read_state(
     try:
         return run_to_completion(read())
     except AgentWorldError as error:
-        if isinstance(error, VerificationFailed | NotAvailable) or not os.path.isdir(place):
+        lacks_packages = isinstance(error.__cause__, ImportError)
+        if lacks_packages or isinstance(error, VerificationFailed) or not os.path.isdir(place):
             raise
         raise GatewayError(error.as_dict(), status=0) from error  # programs catch this class for a data directory
 

@@ -140,6 +140,8 @@ def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, te
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
     with pytest.raises(VerificationFailed, match="must be 0000"):
         World.from_source(tmp_path / "data", genesis_hash="0" * 64)
+    with pytest.raises(GatewayError, match="the latest height is 4"):
+        World.from_source(tmp_path / "data", height=5)
     with pytest.raises(GatewayError) as caught:
         World.from_source(tmp_path / "data" / "log")
     assert str(caught.value) == text_snapshot
