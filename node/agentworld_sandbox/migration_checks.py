@@ -9,71 +9,22 @@ from typing import Any
 from agentworld_client.build_warnings import BuildWarning
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.world.modules.apply import change_rows
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, Readable
 from agentworld_core.world.modules.state_reader import StateReader
-from agentworld_core.world.modules.state_records import RowCount, RowRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
+from agentworld_sandbox.migration_driver import PROGRESS_ROW, MigrationDriver
 
 CallScript = Callable[[bytes, Readable], CallResult]
 """A function that calls a script in the sandbox with limited fuel, given the encoded input and the world."""
 
 _MAX_CALLS = 64
-_PROGRESS_ROW = "_migrations/progress"
 _REMEDY = (
     "if start() already has the new shape, add in_new_worlds=False to @migration; "
     "if new worlds need this migration, add in_new_worlds=True"
 )
-
-
-class _NewWorld:
-    """The data of one module in an otherwise empty world, in which migrations run one at a time."""
-
-    def __init__(self, module_id: str, call: CallScript, *, start: Any, names: list[str]) -> None:
-        self.state = start
-        self._module_id = module_id
-        self._call = call
-        self._names = names
-        self._draft = StateDraft(Tree.empty())
-        self._beat = 0
-
-    def migrate(self, name: str | None) -> bool:
-        """Run one migration, or none, and return whether it has finished within the limit. Raises CallFailed."""
-        progress: Any = {"done": [other for other in self._names if other != name], "next": {}}
-        self._store_row(_PROGRESS_ROW, progress)
-        while self._beat < _MAX_CALLS:
-            progress = self._run_beat().get(_PROGRESS_ROW) or progress
-            if name is None or name in progress["done"]:
-                return True
-        return False
-
-    def _run_beat(self) -> Any:
-        """Call only the migrations, which are the first rule of a script. Store and return the changed rows."""
-        self._beat += 1
-        call_input: Any = {
-            "ctx": {"module_id": self._module_id, "chance": bytes(32), "floats": True},
-            "state": encode_value(self.state),
-            "event": encode_value({"event_id": self._beat, "kind": "step.beat", "payload": {"beat": self._beat}}),
-        }
-        call_input["ctx"]["rule"] = {"index": 0, "carry": 0}
-        output: Any = decode_value(self._call(encode_value(call_input), StateReader(self._draft)).output)
-        if "new_state" in output:
-            self.state = decode_value(output["new_state"])
-        rows = output.get("rows", {})
-        for path, row in rows.items():
-            self._store_row(path, row)
-        return rows
-
-    def _store_row(self, path: str, row: Any) -> None:
-        draft, table = self._draft, path.partition("/")[0]
-        count = (draft.record(RowCount, self._module_id, table) or RowCount(0)).count
-        if draft.record(RowRecord, self._module_id, path) is not None:
-            draft.remove(RowRecord, self._module_id, path)
-            count -= 1
-        if row is not None:
-            draft.put(RowRecord(encode_value(row)), self._module_id, path)
-            count += 1
-        draft.put(RowCount(count), self._module_id, table)
 
 
 def check_migrations(module_id: str, file: str, kinds: Mapping[str, Any], call: CallScript) -> Iterator[BuildWarning]:
@@ -85,18 +36,33 @@ def check_migrations(module_id: str, file: str, kinds: Mapping[str, Any], call: 
     declared = kinds.get("migrations", [])
     if all(in_new_worlds is not None for _, in_new_worlds, _ in declared):
         return
-    world = _NewWorld(module_id, call, start=kinds["start"], names=[name for name, _, _ in declared])
+    draft = StateDraft(Tree.empty())
+    draft.put(ModuleStateRecord(encode_value(kinds["start"])), module_id)
+
+    def call_beat(beat: int, state: bytes) -> Any:
+        context: Any = {"module_id": module_id, "chance": bytes(32), "floats": True, "rule": {"index": 0, "carry": 0}}
+        event = encode_value({"event_id": beat, "kind": "step.beat", "payload": {"beat": beat}})
+        call_input = encode_value({"ctx": context, "state": state, "event": event})
+        return decode_value(call(call_input, StateReader(draft)).output)
+
+    def leave_pending(name: str | None) -> None:
+        done = [other for other, _, _ in declared if other != name]
+        change_rows(draft, module_id, {PROGRESS_ROW: encode_value({"done": done, "next": {}})})
+
+    driver = MigrationDriver(draft, module_id, call=call_beat, beats=range(1, _MAX_CALLS + 1))
     start = None
     for name, in_new_worlds, definition in declared:
         if in_new_worlds is False:
             continue
         try:
             if start is None:
-                world.migrate(None)  # the first call removes the list of skipped migrations from the state
-                start = world.state
-            before = world.state
-            has_finished = world.migrate(name)
-            problem = next(_describe_changes("state", start, before, world.state), "")
+                leave_pending(None)
+                driver.run_beat()  # the first call removes the list of skipped migrations from the state
+                start = decode_value(driver.state)
+            before = decode_value(driver.state)
+            leave_pending(name)
+            has_finished = driver.finish(name)
+            problem = next(_describe_changes("state", start, before, decode_value(driver.state)), "")
         except CallFailed as failure:
             if failure.reason_code == "out_of_fuel" or in_new_worlds:
                 return

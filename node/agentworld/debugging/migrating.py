@@ -9,15 +9,13 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from agentworld import MIGRATIONS_TABLE
 from agentworld.debugging.local_rules import Replacement
 from agentworld.debugging.observing import load_script
-from agentworld.debugging.outcomes import decode_or_keep
 from agentworld.modules import engine
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import WorldEvent
-from agentworld_core.world.modules.apply import STEP_BEAT, change_rows
+from agentworld_core.world.modules.apply import STEP_BEAT
 from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.loading import load_and_call
 from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest
@@ -25,9 +23,9 @@ from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.modules.state_reader import StateReader
-from agentworld_core.world.modules.state_records import ModuleStateRecord, RowRecord
 from agentworld_core.world.state import INSTRUMENTED_CODE, Meta, StateDraft
 from agentworld_core.world.tree import Tree
+from agentworld_sandbox.migration_driver import MigrationDriver
 
 _MAX_CALLS = 25_000  # enough for the largest table with the default batch
 
@@ -48,29 +46,24 @@ def migrate(tree: Tree, installed: Tree, *, module_id: str, name: str) -> Tree:
     table, draft = open_table(installed), StateDraft(tree)
     assert table is not None
     module = next(module for module in table.modules if module.module_id == module_id)
-    problem = f"did not finish in {_MAX_CALLS} calls"
-    for number in range(_MAX_CALLS):
-        progress = decode_or_keep(draft.encoded(RowRecord, module_id, f"{MIGRATIONS_TABLE}/progress"))
-        if progress and name in progress["done"]:
+
+    def call(beat: int, state: bytes) -> Any:
+        data = load_and_call(installed, engine(), module, _build_call(module, draft, beat, state)).output
+        return decode_value(data, limit=len(data))
+
+    try:
+        if MigrationDriver(draft, module_id, call=call, beats=range(_MAX_CALLS)).finish(name):
             return draft.tree()
-        try:
-            data = load_and_call(installed, engine(), module, _build_call(module, draft, number)).output
-        except CallFailed as failure:
-            problem = f"failed with {failure.reason_code}: {failure.text}"
-            break
-        output: Any = decode_value(data, limit=len(data))
-        if "new_state" in output:
-            draft.put(ModuleStateRecord(output["new_state"]), module_id)
-        rows = output.get("rows", {})
-        change_rows(draft, module_id, {key: None if row is None else encode_value(row) for key, row in rows.items()})
+        problem = f"did not finish in {_MAX_CALLS} calls"
+    except CallFailed as failure:
+        problem = f"failed with {failure.reason_code}: {failure.text}"
     message = f"on the state of height {draft.existing(Meta).tick}, the migration {name} {problem}"
     raise InvalidField(message, field=module_id, remedy="correct the migration, or choose later blocks")
 
 
-def _build_call(module: ModuleManifest, draft: StateDraft, number: int) -> ModuleCall:
+def _build_call(module: ModuleManifest, draft: StateDraft, number: int, state: bytes) -> ModuleCall:
     """Return a call of only the first rule for a beat, which stands for all migrations of a script."""
     meta, limits = draft.existing(Meta), module.limits
-    record = draft.record(ModuleStateRecord, module.module_id) or ModuleStateRecord(b"")
     call_input = encode_input(
         module,
         [Trigger.of_event(WorldEvent(number, meta.tick, "", STEP_BEAT, {"beat": number}))],
@@ -79,7 +72,7 @@ def _build_call(module: ModuleManifest, draft: StateDraft, number: int) -> Modul
         manifest_hash="",
         seed=bytes(32),
         floats=module.has_floats(draft.rules),
-        state=record.state,
+        state=state,
         rule={"carry": 0, "index": 0},
     )
     return ModuleCall(

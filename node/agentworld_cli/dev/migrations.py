@@ -23,11 +23,11 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_ROWS_CHANGED
 from agentworld_core.world.modules.sandbox import initial_state
+from agentworld_sandbox.migration_driver import PROGRESS_ROW
 from agentworld_sandbox.script_calls import find_calls
 from agentworld_supervisor.module_files import ModuleFile
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
 
-_PROGRESS_ROW = f"{MIGRATIONS_TABLE}/{PROGRESS_KEY}"
 _REPORTS = {
     "started": ("has started", "cyan"),
     "finished": ("has finished", "green"),
@@ -119,7 +119,7 @@ class MigrationReports:
             failed = [name for name in progress.pending if progress.declared[name].function in functions]
             if failed:
                 self._report(module_id, failed[0], "failed")
-        elif row := payload["rows"].get(_PROGRESS_ROW):
+        elif row := payload["rows"].get(PROGRESS_ROW):
             for name in row["done"]:
                 if name in progress.done:
                     continue
