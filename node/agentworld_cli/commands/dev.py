@@ -52,54 +52,60 @@ from agentworld_supervisor.world_dir import WorldDir, last_port
 GATEWAY_PORT = 8080
 START_TURN_SECONDS = 60.0
 
+Files = Annotated[
+    list[Path],
+    typer.Argument(metavar="FILE…", help="Python rules, or WebAssembly modules with their manifests next to them."),
+]
+Fresh = Annotated[
+    bool, typer.Option("--fresh", help="Start over: delete the history of the world that this command created.")
+]
+Prune = Annotated[
+    bool,
+    typer.Option("--prune", help="Deactivate modules that dev activated earlier and that no FILE defines any more."),
+]
+DevGateway = Annotated[
+    str | None,
+    typer.Option(
+        "--gateway",
+        "-g",
+        envvar="AGENTWORLD_GATEWAY",
+        metavar="URL",
+        help="Gateway of a world on this machine. Default: the project's world or the world on port 8080 if no"
+        " rules of another project would be replaced there, or else a development world for the first FILE.",
+    ),
+]
+Port = Annotated[
+    int | None,
+    typer.Option(
+        "--port",
+        "-p",
+        min=0,
+        max=65535,
+        help="Run the development world on this port, or with 0 on any free port."
+        " Default: its previous port or 8080, if that is free.",
+    ),
+]
+Everything = Annotated[
+    bool, typer.Option("--all", help="Show every event and print, including repeated events and agent moves.")
+]
+Quiet = Annotated[
+    bool, typer.Option("--quiet", help="Show only rule failures, so that share links stay on the screen.")
+]
+
 
 @command(app)
 async def dev(
-    files: Annotated[
-        list[Path],
-        typer.Argument(metavar="FILE…", help="Python rules, or WebAssembly modules with their manifests next to them."),
-    ],
+    files: Files,
     *,
     settings: Settings = None,
     seed: Seed = None,
     fuel_limit: FuelLimit = None,
-    fresh: Annotated[
-        bool, typer.Option("--fresh", help="Start over: delete the history of the world that this command created.")
-    ] = False,
-    prune: Annotated[
-        bool,
-        typer.Option(
-            "--prune", help="Deactivate modules that dev activated earlier and that no FILE defines any more."
-        ),
-    ] = False,
-    gateway: Annotated[
-        str | None,
-        typer.Option(
-            "--gateway",
-            "-g",
-            envvar="AGENTWORLD_GATEWAY",
-            metavar="URL",
-            help="Gateway of a world on this machine. Default: the project's world or the world on port 8080 if no"
-            " rules of another project would be replaced there, or else a development world for the first FILE.",
-        ),
-    ] = None,
-    port: Annotated[
-        int | None,
-        typer.Option(
-            "--port",
-            "-p",
-            min=0,
-            max=65535,
-            help="Run the development world on this port, or with 0 on any free port."
-            " Default: its previous port or 8080, if that is free.",
-        ),
-    ] = None,
-    everything: Annotated[
-        bool, typer.Option("--all", help="Show every event and print, including repeated events and agent moves.")
-    ] = False,
-    quiet: Annotated[
-        bool, typer.Option("--quiet", help="Show only rule failures, so that share links stay on the screen.")
-    ] = False,
+    fresh: Fresh = False,
+    prune: Prune = False,
+    gateway: DevGateway = None,
+    port: Port = None,
+    everything: Everything = False,
+    quiet: Quiet = False,
     share: Share = False,
     output: OutputOption = Output.table,
 ) -> None:
@@ -125,10 +131,8 @@ async def dev(
     if fresh and world_dir.exists():
         clear_world(world_dir)
     async with contextlib.AsyncExitStack() as stack:
-        world_task: asyncio.Task[None] | None = None
-        if target.gateway is not None:
-            address = target.gateway
-        else:
+        address, world_task = target.gateway, None
+        if address is None:
             flags = [flag for flag, is_set in (("--all", everything), ("--quiet", quiet), ("--share", share)) if is_set]
             options = [*(f"--set={setting}" for setting in settings or []), *flags]
             own_world = _run_dev_world(world_dir, files, options, output, genesis, port=target.port)
@@ -136,12 +140,7 @@ async def dev(
         session = await stack.enter_async_context(
             open_session(address, output, seed=seed, fuel_limit=fuel_limit, own_dir=world_dir, is_named=target.is_named)
         )
-        if share and (shared_dir := world_dir_for_gateway(address)):
-            links = await share_world(shared_dir)
-            if output is Output.json:
-                print_json(links.document)
-        if world_task is None:
-            _name_world(address, output)
+        await _announce_world(address, output, share=share, was_running=world_task is None)
         stack.callback(session.flush_repeat_counts)
         jobs = [
             session.watch(sources, prune=prune),
@@ -177,10 +176,15 @@ async def _run_until_stopped(jobs: Sequence[Coroutine[Any, Any, Any]], world_tas
             raise result
 
 
-def _name_world(gateway: str, output: Output) -> None:
-    """Say which world is about to be changed, because this command has not started it."""
-    world_dir = world_dir_for_gateway(gateway)
-    if world_dir is not None and (world := local_world(world_dir)) is not None:
+async def _announce_world(gateway: str, output: Output, *, share: bool, was_running: bool) -> None:
+    """Share the world if requested. If this command has not started it, say which world is about to be changed."""
+    if (world_dir := world_dir_for_gateway(gateway)) is None:
+        return
+    if share:
+        links = await share_world(world_dir)
+        if output is Output.json:
+            print_json(links.document)
+    if was_running and (world := local_world(world_dir)) is not None:
         message = f"deploying to the running world {world.name} at {gateway}, which stores its data in {world_dir}"
         print_message(output, {"world": world.name, "gateway": gateway, "data": str(world_dir)}, message)
 
