@@ -195,7 +195,16 @@ class Answer:
     exit_code: int = 0
 
 
-def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function], _Function]:
+def _has_other_source(options: dict[str, Any]) -> bool:
+    return bool(options.get("source") or options.get("node"))
+
+
+def command(
+    group: typer.Typer,
+    name: str | None = None,
+    *,
+    skips_gateway: Callable[[dict[str, Any]], object] = _has_other_source,
+) -> Callable[[_Function], _Function]:
     """Return a decorator that registers a function or coroutine function as a command of ``group``.
 
     The command gets an ``--output`` option. The function returns an Answer, which is printed in that format and sets
@@ -204,6 +213,9 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
 
     The function's docstring is the help text, and may end with an ``Examples:`` section of shell commands. Aliases of
     the command and its options are taken from ``registry.ALIASES``.
+
+    ``skips_gateway`` tells from the parsed options whether the command works without its gateway. The project's world
+    then need not run.
     """
 
     def register(function: _Function) -> _Function:
@@ -255,9 +267,12 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
         del run.__wrapped__
         description, _, examples = (inspect.getdoc(function) or "").partition("\n\nExamples:\n")
         description, examples = description + _alias_note(path), textwrap.dedent(examples)
+        add = functools.partial(
+            group.command, cls=Command, help=description, epilog=examples, context_settings={"obj": skips_gateway}
+        )
         if alias := ALIASES.get(path):
-            group.command(alias, cls=Command, help=description, epilog=examples, hidden=True)(run)
-        group.command(command_name, cls=Command, help=description, epilog=examples)(run)
+            add(alias, hidden=True)(run)
+        add(command_name)(run)
         return function
 
     return register

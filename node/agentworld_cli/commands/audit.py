@@ -87,7 +87,7 @@ async def export(
     return _summary_answer("Exported", summary)
 
 
-@command(audit_app)
+@command(audit_app, skips_gateway=lambda options: options["file"])
 async def verify(
     file: Annotated[
         Path | None,

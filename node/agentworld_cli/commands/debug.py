@@ -48,7 +48,7 @@ MAX_LISTED = 1_000
 _FILE_REMEDY = "add the file with the rules, such as town.py, to the command"
 
 
-@command(app)
+@command(app, skips_gateway=lambda options: options["source"] or _stopped_world_dir())
 async def debug(
     context: typer.Context,
     target: Annotated[
@@ -147,13 +147,18 @@ def _check_range(context: typer.Context, files: list[Path], *, first: int, last:
         context.fail("With --from or --to, give only files, and no action or height.")
 
 
+def _stopped_world_dir() -> Path | None:
+    """Return the directory of the project's world if it is stopped. The command then reads it instead of a gateway."""
+    world = project_world()
+    return world.folder if world and not world.running else None
+
+
 def _choose_world(context: typer.Context, gateway: str) -> tuple[str, list[Path]]:
     """Return the location of the world, and its files if it is one of this user's development worlds."""
     is_default = getattr(context.get_parameter_source("gateway"), "name", "") == "DEFAULT"
-    project = project_world() if is_default else None
     location, world_dir = gateway, world_dir_for_gateway(gateway)
-    if project is not None and not project.running:
-        location, world_dir = str(project.folder), project.folder
+    if is_default and (stopped_dir := _stopped_world_dir()):
+        location, world_dir = str(stopped_dir), stopped_dir
     # Any other directory may be a copy from another person, who could name any file on this machine in it.
     if world_dir is None or world_dir.resolve().parent != (default_base_dir() / DEV_WORLDS_DIR).resolve():
         return location, []

@@ -136,7 +136,7 @@ async def verify(
     )
 
 
-@command(directory_app)
+@command(directory_app, skips_gateway=lambda _options: False)  # it copies from its source to the gateway
 async def restore(
     source: Annotated[
         str,

@@ -52,7 +52,7 @@ from agentworld_supervisor.ports import is_free
 from agentworld_supervisor.world_dir import EDITABLE_MANIFESTS
 
 
-@command(app)
+@command(app, skips_gateway=lambda options: options["source"] or options["bucket"])
 async def fork(
     *,
     name: Annotated[str, typer.Option("--as", metavar="NAME", help="The name of the new world.")],

@@ -39,7 +39,7 @@ class Language(StrEnum):
     typescript = "typescript"
 
 
-@command(app)
+@command(app, skips_gateway=lambda options: options["files"])
 async def types(
     language: Annotated[
         Language, typer.Argument(metavar="LANGUAGE", help="The target language: python or typescript.")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_cli.app import NO_ANSWER
+from agentworld_cli.app import FAILED, NO_ANSWER
 from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.target import choose_target, dev_world_dir
 from agentworld_cli.local_worlds import only_running_world_dir, record_world, world_dir_by_name
@@ -77,6 +77,9 @@ def test_another_projects_world_does_not_replace_a_stopped_one(add_world: AddWor
     assert "is stopped" in invoke("directory", "restore", "missing").stderr
     for words in ("verify missing", "audit verify missing", "types typescript missing.py"):
         assert "missing" in invoke(*words.split()).stderr.replace(str(own), ""), "it needs no gateway"
+    for words in ("debug 1", "fork --as copy --source missing"):
+        result = invoke(*words.split())
+        assert (result.exit_code, "is stopped" in result.stderr) == (FAILED, False), result.stderr
     assert world_dir_by_name("shop", None, prefer_running=True) == own
 
 
