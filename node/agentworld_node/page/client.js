@@ -166,7 +166,9 @@ export async function* follow({
   let next = from;
   for (let failingSince = null; ; await sleep(1000)) {
     const connection = new AbortController();
-    let timer, target;
+    /** @type {any} */
+    let target;
+    let timer;
     const restartIdleTimer = () => {
       clearTimeout(timer);
       timer = setTimeout(() => connection.abort(), STREAM_IDLE_TIMEOUT_MS);
@@ -179,7 +181,7 @@ export async function* follow({
       const options = { signal: connection.signal, token, ca, onAttempt, patience: 0 }; // this loop repeats requests
       const getStatus = () => request(`${baseUrl}v1/status`, "application/json", { ...options, read: readJson });
       next ??= (await getStatus()).head.height + 1;
-      const query = new URLSearchParams({ from: next, ...(kind && { kind }), ...(agent && { agent }) });
+      const query = new URLSearchParams({ from: String(next), ...(kind && { kind }), ...(agent && { agent }) });
       const response = await request(`${baseUrl}v1/events?${query}`, "text/event-stream", options);
       failingSince = null;
       target.gateways.noteStall(target.gateway, response.headers.has("Agentworld-Stalled"));
@@ -304,7 +306,7 @@ export class Agent {
    * @returns {Promise<Receipt>}
    */
   async leave() {
-    return this.act("agent.leave", {});
+    return /** @type {Agent<any>} */ (this).act("agent.leave", {});
   }
 
   /**
@@ -320,7 +322,8 @@ export class Agent {
       return nullIfNotFound(error); // a gateway of an earlier release lacks the route
     });
     if (record?.status === "active") return;
-    await this.act("agent.register", { position: position ?? record?.start_position ?? [0, 0] }).catch((error) => {
+    const payload = { position: position ?? record?.start_position ?? [0, 0] };
+    await /** @type {Agent<any>} */ (this).act("agent.register", payload).catch((error) => {
       if (error.code !== "already_exists") throw error; // another process has registered the agent meanwhile
     });
   }

@@ -60,7 +60,7 @@ export function environmentToken(url) {
   let getToken = read;
   // A share link is a credential of its own, and its host must not receive the token of another world by accident.
   if (pathname.includes("/invite/")) {
-    const digests = pathname.match(LINK_AUDIENCES)?.groups.digests.match(/.{8}/g);
+    const digests = pathname.match(LINK_AUDIENCES)?.groups?.digests.match(/.{8}/g);
     if (!digests) return markFixed(() => "");
     getToken = async () => selectForAudiences(await resolveToken(read()), digests);
   }
@@ -88,7 +88,7 @@ function readFile(path, variable) {
 
 /** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
 export function builtinModule(name, setting) {
-  if (globalThis.process?.getBuiltinModule) return process.getBuiltinModule(name);
+  if (typeof globalThis.process?.getBuiltinModule === "function") return process.getBuiltinModule(name);
   throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
 }
 
@@ -123,7 +123,7 @@ export async function resolveToken(token) {
 export function resolveTrust(url, ca, signal) {
   if (!url.startsWith("https:")) return null;
   const { fingerprint } = new URL(url).pathname.match(PINNED_LINK)?.groups ?? {};
-  if (fingerprint && globalThis.process?.getBuiltinModule)
+  if (fingerprint && typeof globalThis.process?.getBuiltinModule === "function")
     return { defaultPort: 443, createConnection: (target, done) => connectPinned(target, fingerprint, signal, done) };
   const pem = resolveCa(ca);
   // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
@@ -178,6 +178,7 @@ export function fetchWithTrust(url, trust, { method, headers, body, signal }) {
       try {
         const hasBody = !NULL_BODY_STATUSES.includes(status);
         if (!hasBody) incoming.resume();
+        // @ts-expect-error: Node.js has ReadableStream.from, but the types of the DOM lack it
         resolve(new Response(hasBody ? ReadableStream.from(incoming) : null, { status, headers: incoming.headers }));
       } catch (error) {
         // Response rejects a status above 599. In an event handler, that error would end the process.

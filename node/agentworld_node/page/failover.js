@@ -10,6 +10,7 @@ const PROBE_INTERVAL_MS = 2000;
 
 class GatewayList {
   #stalled = new Set();
+  /** @type {Promise<void> | null} */
   #search = null;
   #searchAt = 0;
 
@@ -66,7 +67,7 @@ const gatewayLists = new Map(); // the most recently used one is last
 
 /** Split an address such as "http://a,http://b/v1/status" into its `gateways` and the `path` to append to each. */
 export function splitGateways(address) {
-  const [, list, path] = String(address).match(/^(.*?)((?:\/v1\/.*)?)$/s);
+  const [, list, path] = String(address).match(/^(.*?)((?:\/v1\/.*)?)$/s) ?? [];
   const parts = list.split(GATEWAY_SEPARATOR);
   const addresses = parts.length === 1 ? parts : [...new Set(parts.map((part) => part.replace(/\/$/, "")))];
   const key = addresses.join();

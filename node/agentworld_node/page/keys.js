@@ -32,7 +32,7 @@ export async function makeExtractableKey() {
 /** Return an extractable private key as the text of a key file. */
 export async function exportPem(key) {
   const pkcs8 = new Uint8Array(await crypto.subtle.exportKey("pkcs8", key));
-  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g).join("\n");
+  const base64Lines = btoa(String.fromCharCode(...pkcs8)).match(/.{1,64}/g)?.join("\n");
   return `-----BEGIN PRIVATE KEY-----\n${base64Lines}\n-----END PRIVATE KEY-----\n`;
 }
 
@@ -57,7 +57,7 @@ export async function importPem(pem, { isExtractable }) {
   try {
     const pkcs8 = Uint8Array.from(atob(base64.replace(/\s/g, "")), (char) => char.charCodeAt(0));
     // WebCrypto reveals the public key only by exporting the private one, so import an extractable copy first.
-    const { x } = await subtle.exportKey("jwk", await importKey(pkcs8, true));
+    const { x } = /** @type {{ x: string }} */ (await subtle.exportKey("jwk", await importKey(pkcs8, true)));
     const binary = atob(x.replaceAll("-", "+").replaceAll("_", "/"));
     const publicKey = Uint8Array.from(binary, (char) => char.charCodeAt(0));
     return { key: await importKey(pkcs8, isExtractable), publicKey };

@@ -31,6 +31,7 @@ export class Outbox {
   #entries = new Set(); // each is { action, draft, rounds, resolve, reject, socketResult }, the oldest first
   #refused = []; // the entries that wait for a new nonce, each with its `refusal`
   #holdNewActions;
+  /** @type {import("./socket.js").ActionSocket | null} */
   #socket = null; // the socket that has taken the latest action
   #steps = Promise.resolve();
   #batchSize = MAX_BATCH_ACTIONS;

@@ -131,7 +131,8 @@ export function sortedRows({ rows }) {
 }
 
 /** Yield the rows of a table that an agent may see, page by page. */
-export async function* readVisibleRows(agent, table, { prefix, after, signal }) {
+export async function* readVisibleRows(agent, table, options) {
+  let { prefix, after, signal } = options;
   for (let more = true; more; ) {
     const page = await readSigned(agent, "rows", { table, prefix, after, limit: ROW_PAGE_SIZE }, signal);
     yield* sortedRows(page);
@@ -147,7 +148,8 @@ function isEventOf({ kind, payload }, patterns) {
 }
 
 /** Yield each event that an agent may see exactly once, and resume after a connection failure. */
-export async function* readVisibleEvents(agent, { from, kind, follow = true, signal, patience = PATIENCE_MS }) {
+export async function* readVisibleEvents(agent, selection) {
+  const { from, kind, follow = true, signal, patience = PATIENCE_MS } = selection;
   const patterns = (kind || "*").split(",");
   let next = from;
   for (let failingSince = null; ; ) {

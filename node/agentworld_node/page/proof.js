@@ -79,6 +79,7 @@ function parseMessage(name, list) {
   const [number, ...fields] = MESSAGE_FIELDS[name];
   const requiredCount = fields.filter((field) => !field.endsWith("?")).length;
   check(Array.isArray(list) && list[0] === number && list.length > requiredCount, `the data is not a valid ${name}`);
+  /** @type {any} */
   const message = { encoded: list };
   fields.forEach((field, index) => {
     const [key, type] = field.split(/[:?]/);

@@ -29,7 +29,7 @@ export function sleep(ms, signal) {
     const wake = () => {
       clearTimeout(timer);
       signal?.removeEventListener("abort", wake);
-      resolve();
+      resolve(undefined);
     };
     const timer = setTimeout(wake, ms);
     signal?.addEventListener("abort", wake);

@@ -22,7 +22,7 @@ const STABLE_MS = 10_000;
 const [FIRST_BACKOFF_MS, BACKOFF_FACTOR, MAX_BACKOFF_MS] = [1000, 4, 300_000];
 
 /** One connection. Once it is retired, it takes no new actions, and closes after the results that it still owes. */
-class ActionSocket {
+export class ActionSocket {
   #closing = new AbortController();
   #unanswered = new Map(); // action id -> { result, resolve, size }
   #isOpen = false;
@@ -138,7 +138,9 @@ const openSockets = new Map(); // URL and agent id -> the socket that is not ret
 
 /** Opens the sockets of one agent, one after the other. Calls of `connect` must not overlap. */
 export class SocketConnector {
+  /** @type {ActionSocket | null} */
   #socket = null;
+  /** @type {any} */
   #target = {};
   #backoffMs = 0;
   #retryAt = 0;

@@ -101,6 +101,7 @@ export function reportStall({ gateways, gateway }, isStalled, { link, token, ca,
  * `onRetry` is called with each error and its cause. Any request may be repeated, because an action is executed at most
  * once. A denied request is repeated only with a new token. Each retry goes to the link's next gateway, and so does a
  * read that a stalled gateway has answered, if another is healthy. `onAttempt` is called with each attempt's target.
+ * @type {(link: string, accept: string, options?: Record<string, any>) => Promise<any>}
  */
 export async function request(link, accept, { token: tokenOption, ca, patience, onRetry, onAttempt, ...options } = {}) {
   const { signal, timeoutMs } = options;
@@ -141,7 +142,8 @@ export async function request(link, accept, { token: tokenOption, ca, patience, 
 }
 
 /** Send one request. Return its `value`, or the failure for `Retries`. Throws if there is no complete response. */
-async function requestOnce(url, token, { method, headers, body, trust, signal, read, onBytes, onResponse }) {
+async function requestOnce(url, token, options) {
+  const { method, headers, body, trust, signal, read, onBytes, onResponse } = options;
   const response = await send(url, token, trust, { method, headers, body, signal });
   onResponse?.(response);
   const throwIncomplete = (error) => {
@@ -254,7 +256,7 @@ export async function* readServerSentEvents(body, onChunk) {
     if (done) return;
     onChunk();
     const messages = (buffered + value).split("\n\n");
-    buffered = messages.pop();
+    buffered = messages.pop() ?? "";
     for (const message of messages) {
       const fields = Object.fromEntries(message.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));
       yield { ...fields, comment: fields[""], data: fields.data && fromJson(fields.data) };

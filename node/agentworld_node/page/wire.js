@@ -101,7 +101,7 @@ export function decode(bytes) {
   const readValue = () => {
     const [initialByte] = readBytes(1);
     const major = initialByte >> 5;
-    let argument = initialByte & 31;
+    let /** @type {any} */ argument = initialByte & 31; // a number, or a BigInt beyond 2^53
     if (initialByte === FLOAT_BYTE) return readFloat(readBytes(8));
     if (major === 7) {
       if (!(argument >= 20 && argument <= 22)) throw new TypeError("unsupported CBOR value");
@@ -203,6 +203,7 @@ function hashSubtree(bytes, counter, rootFlag) {
       PARENT | rootFlag,
     );
   }
+  /** @type {number[] | Uint32Array} */
   let chainingValue = IV;
   for (let offset = 0; offset === 0 || offset < bytes.length; offset += 64) {
     const block = new Uint8Array(64);
