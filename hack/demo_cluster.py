@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -60,8 +61,8 @@ class Cluster:
                 raise DemoFailed("CLUSTER=current needs NODE_IMAGE and OPERATOR_IMAGE that the cluster can pull")
             return names
         print_heading("Starting a cluster and loading the node and operator images")
-        run_command([TOOL, "up"])
-        run_command([TOOL, "image", *LOCAL_IMAGES])
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(run_command, [[TOOL, "up"], [TOOL, "image", *LOCAL_IMAGES]]))
         run_command([TOOL, "load", *LOCAL_IMAGES.values()])
         return LOCAL_IMAGES
 
@@ -84,13 +85,15 @@ class Cluster:
             settings += ["--set", f"{prefix}.repository={repository}", "--set", f"{prefix}.tag={tag}"]
         chart = str(ROOT / "charts/agent-world")
         install = ["upgrade", "--install", "agent-world", chart, "-n", SYSTEM_NAMESPACE, "--create-namespace"]
+        releases = run_command([*self._helm, "list", "-n", SYSTEM_NAMESPACE, "--short"], show=False).split()
         run_command(
             [*self._helm, *install, *settings, "--wait", "--timeout", "180s"], display="helm " + " ".join(install)
         )
-        # Restart the operator, because only a new pod picks up an image that was rebuilt under the same tag.
-        restart = [*self._kubectl, "-n", SYSTEM_NAMESPACE, "rollout"]
-        run_command([*restart, "restart", "deployment/agent-world"], show=False)
-        run_command([*restart, "status", "deployment/agent-world", "--timeout=180s"], show=False)
+        if "agent-world" in releases:
+            # Restart the operator, because only a new pod picks up an image that was rebuilt under the same tag.
+            restart = [*self._kubectl, "-n", SYSTEM_NAMESPACE, "rollout"]
+            run_command([*restart, "restart", "deployment/agent-world"], show=False)
+            run_command([*restart, "status", "deployment/agent-world", "--timeout=180s"], show=False)
         namespace = {
             "apiVersion": "v1",
             "kind": "Namespace",

@@ -28,7 +28,12 @@ class StubMachine:
         (self.bin / "python3").symlink_to(Path(sys.executable).resolve())
         for name in ("basename", "cat", "cp", "mkdir", "sleep"):
             (self.bin / name).symlink_to(str(shutil.which(name)))
-        self.environment = {"PATH": str(self.bin), "XDG_CACHE_HOME": str(directory), "CLUSTER_PROVIDER": ""}
+        self.environment = {
+            "PATH": str(self.bin),
+            "XDG_CACHE_HOME": str(directory),
+            "CLUSTER_PROVIDER": "",
+            "CLUSTER_BUILD": "",
+        }
 
     def add(self, name: str, script: str = "") -> None:
         write_stub(self.bin / name, script)

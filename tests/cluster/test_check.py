@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from localcluster import debian
+from localcluster import binaries, debian, prebuilt
 from localcluster.commands import ClusterError
 from localcluster.kind import Kind
 from localcluster.kubernetes_tools import environment_dir
@@ -79,6 +79,7 @@ def local(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> Local:
     """The local provider for root on Debian, before the first build and without Go."""
     machine.add("apt-get")
     monkeypatch.setenv("PATH", machine.environment["PATH"])
+    monkeypatch.delenv("CLUSTER_BUILD", raising=False)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(platform, "system", lambda: "Linux")
     # Not the machine's own directory: TMPDIR may be under /var, which the provider refuses.
@@ -119,3 +120,37 @@ def test_the_local_provider_needs_linux(local: Local, monkeypatch: pytest.Monkey
     monkeypatch.setattr(platform, "system", lambda: "Darwin")
     (problem,) = local.missing_prerequisites()
     assert "Linux" in problem
+
+
+def test_prebuilt_programs_are_the_default_where_they_can_be_installed(
+    local: Local, machine: StubMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from_source = binaries.locate(local.folders.cache)
+    monkeypatch.setattr(platform, "machine", lambda: "x86_64")
+    assert Local(local.folders).binaries == from_source
+    machine.add("micromamba")
+    assert Local(local.folders).binaries == prebuilt.locate(local.folders.cache) != from_source
+    monkeypatch.setenv("CLUSTER_BUILD", "source")
+    assert Local(local.folders).binaries == from_source
+    monkeypatch.setenv("CLUSTER_BUILD", "newest")
+    with pytest.raises(ClusterError, match="must be prebuilt or source"):
+        Local(local.folders)
+
+
+@pytest.mark.usefixtures("local")
+@pytest.mark.parametrize(("created_by", "other"), [("source", "prebuilt"), ("prebuilt", "source")])
+def test_a_cluster_never_starts_with_the_programs_of_the_other_build(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, created_by: str, other: str
+) -> None:
+    folders = Folders(tmp_path, "mine")
+    (folders.state / "etcd").mkdir(parents=True)
+    if created_by == "prebuilt":
+        (folders.state / "prebuilt").touch()
+    monkeypatch.setattr(prebuilt, "is_available", lambda: other == "prebuilt")
+    assert Local(folders).binaries == (prebuilt if created_by == "prebuilt" else binaries).locate(tmp_path)
+
+    monkeypatch.setenv("CLUSTER_BUILD", other)
+    monkeypatch.setattr(Local, "_check_cache_dir", lambda _: None)  # TMPDIR may be under /var
+    monkeypatch.setattr(Local, "build", lambda _: pytest.fail("the cluster is being started"))
+    with pytest.raises(ClusterError, match=f"created with CLUSTER_BUILD={created_by}"):
+        Local(folders).up(1)

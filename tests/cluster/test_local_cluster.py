@@ -94,6 +94,7 @@ def assert_policies_are_enforced(tool: Tool, folder: Path) -> None:
     socket.create_connection((server, 8000), timeout=DEFAULT_TIMEOUT_SECONDS).close()
 
 
+@pytest.mark.long
 def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(
     tool: Tool, other: Tool, tmp_path: Path
 ) -> None:
@@ -149,6 +150,7 @@ def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_o
     assert_policies_are_enforced(tool, tmp_path)
 
 
+@pytest.mark.long
 def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:
     tool.run("up", "--nodes", "2")
     pids = Remains(tool.name).folders.pids
@@ -168,6 +170,7 @@ def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:
 
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
+@pytest.mark.long
 def test_interrupted_up_stops_the_processes_that_it_started(tool: Tool, step: str) -> None:
     with tool.start("up") as process:
         assert process.stderr is not None
@@ -181,6 +184,7 @@ def test_interrupted_up_stops_the_processes_that_it_started(tool: Tool, step: st
 
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
+@pytest.mark.long
 def test_down_cleans_up_after_a_killed_up(tool: Tool, step: str) -> None:
     with tool.start("up") as process:
         assert process.stderr is not None

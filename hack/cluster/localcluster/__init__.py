@@ -7,6 +7,7 @@ The modules form layers, and higher layers import lower ones:
 
     cli                                       the command line
     local, kind                               the two implementations of the interface in provider
+    prebuilt                                  the components from packages, instead of from source
     kubernetes_tools                          kube-apiserver, etcd and helm for tests without a cluster
     addons, node, control_plane, images       the components of a local cluster
     binaries, debian, pki, cgroups, slots     the programs, certificates and host resources that they need

@@ -16,6 +16,14 @@ from .settings import REPOSITORY
 
 # Not /usr/local, where conda-forge's libraries would take precedence over Debian's for all programs.
 _PYTHON_PREFIX = Path("/opt/python")
+# The settings of Debian's slim images. They make the image smaller, and installing a package in it faster.
+_SLIM_OPTIONS = (
+    *(f"--dpkgopt=path-exclude=/usr/share/{directory}/*" for directory in ("doc", "info", "locale", "man")),
+    "--dpkgopt=path-include=/usr/share/doc/*/copyright",
+    "--dpkgopt=force-unsafe-io",
+    '--aptopt=Acquire::Languages "none"',
+    "--hook-dir=/usr/share/mmdebstrap/hooks/merged-usr",  # Otherwise the package usrmerge brings all of Perl.
+)
 
 
 @dataclass(frozen=True)
@@ -67,5 +75,5 @@ def assemble(base: Base, staging: Path) -> Path:
     hooks.append('find "$1/usr/lib" "$1/opt" -name "*.pyc" -delete')
     archive = staging / "base.tar"
     options = ["--variant=minbase", f"--include={','.join(packages)}", *(f"--customize-hook={hook}" for hook in hooks)]
-    run(["mmdebstrap", *options, base.debian, archive])
+    run(["mmdebstrap", *_SLIM_OPTIONS, *options, base.debian, archive])
     return archive

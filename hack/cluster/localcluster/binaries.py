@@ -1,7 +1,7 @@
 """Build the cluster's components from Go modules, and cache the binaries by a hash of their sources.
 
 The hash covers ``FLAGS``, the go.mod and go.sum files, and every main.go. Any edit to them, even to a comment, causes a
-rebuild of 10 to 15 minutes.
+rebuild, which takes 10 to 20 minutes without Go's own cache. The module ``prebuilt`` avoids most of this work.
 """
 
 import hashlib
@@ -10,6 +10,7 @@ import re
 import shutil
 import signal
 import subprocess
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,11 +20,13 @@ from .settings import TOOL_DIR
 from .slots import locked
 
 TOOLS_MODULE = TOOL_DIR / "tools"
-VOLUMES_MODULE = TOOL_DIR / "volumes"
+# The programs that are always compiled. In one module, they share one build of the Kubernetes client. They cannot join
+# the other module, because the provisioner's old logrus import path conflicts with its dependencies.
+ADDONS_MODULE = TOOL_DIR / "addons"
 CNI_PLUGINS = ("bridge", "host-local", "loopback", "portmap")
 KUBE_COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl")
-# We build without cgo (see ``_run_go``) and without debug information. There is less to compile, and the binaries need
-# no shared libraries.
+# We build without cgo (see ``_go_install``) and without debug information. There is less to compile, and the binaries
+# need no shared libraries.
 FLAGS = ("-trimpath", "-tags=no_btrfs no_zfs no_devmapper no_aufs no_systemd", "-gcflags=all=-dwarf=false")
 
 
@@ -60,63 +63,65 @@ class Binaries:
 
 
 def locate(cache: Path) -> Binaries:
-    """Return the cache location of the binaries for the current sources, whether or not they have been built."""
-    sources = [
-        *sorted(TOOLS_MODULE.glob("go.*")),
-        *sorted(VOLUMES_MODULE.glob("go.*")),
-        *sorted(TOOLS_MODULE.glob("cmd/*/main.go")),
-    ]
-    digest = hashlib.sha256("\0".join(FLAGS).encode())
-    for source in sources:
-        digest.update(f"\0{source.relative_to(TOOL_DIR)}\0".encode() + source.read_bytes())
-    return Binaries(cache / digest.hexdigest()[:16])
+    """Return the cache location of the build from source, whether or not it exists."""
+    return Binaries(cache / cache_key([TOOLS_MODULE, ADDONS_MODULE]))
 
 
-def build(cache: Path) -> Binaries:
-    """Build the binaries unless they are cached, and return their location. A build takes ten minutes or more."""
-    target = locate(cache)
+def cache_key(modules: Sequence[Path], packages: Sequence[str] = ()) -> str:
+    """Return the directory name of a build that consists of these Go modules and prebuilt packages."""
+    digest = hashlib.sha256("\0".join([*FLAGS, *packages]).encode())
+    for module in modules:
+        for source in sorted([*module.glob("go.*"), *module.glob("cmd/*/main.go")]):
+            digest.update(f"\0{source.relative_to(TOOL_DIR)}\0".encode() + source.read_bytes())
+    return digest.hexdigest()[:16]
+
+
+def build(target: Binaries, fill: Callable[[Binaries], None]) -> None:
+    """Call ``fill`` to put the programs into the empty directories of ``target``, unless that is complete."""
     if target.built:
-        return target
-    with locked(cache / "build.lock", waiting_for="another build of the cluster components"):
+        return
+    with locked(target.root.with_name("build.lock"), waiting_for="another build of the cluster components"):
         if not target.built:
-            _build(target)
-    return target
+            if problem := check_go():
+                raise ClusterError(problem)
+            if target.root.exists():  # left by an interrupted build
+                shutil.rmtree(target.root)
+            target.bin.mkdir(parents=True)
+            target.cni.mkdir()
+            fill(target)
+            (target.root / "built").touch()
 
 
-def _build(target: Binaries) -> None:
-    if problem := check_go():
-        raise ClusterError(problem)
-    say("building the Kubernetes components; this takes 10-15 minutes on two cores, and the result is cached")
+def compile_addons(target: Binaries) -> None:
+    """Compile the NetworkPolicy controller, the volume provisioner and the pause program."""
+    with step("NetworkPolicy controller, volume provisioner") as progress:
+        _go_install(ADDONS_MODULE, target, progress, "-ldflags=-s -w")
+
+
+def compile_all(target: Binaries) -> None:
+    """Compile every component."""
+    say("building the Kubernetes components; this takes 10-20 minutes on two cores, and the result is cached")
     version = run(["go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes"], cwd=TOOLS_MODULE).strip()
     prefix = "k8s.io/component-base/version.git"
     minor = version.split(".")[1]
     ldflags = f"-ldflags=-s -w -X {prefix}Version={version} -X {prefix}Major=1 -X {prefix}Minor={minor}"
-    target.bin.mkdir(parents=True, exist_ok=True)
-    target.cni.mkdir(exist_ok=True)
-    install_env = {"GOBIN": str(target.bin)}
-    with step(f"Kubernetes {version}, etcd, CoreDNS") as progress:
-        _run_go(["build", *FLAGS, ldflags, "-o", f"{target.bin}/", "./cmd/..."], TOOLS_MODULE, progress, {})
-    with step("containerd, network plugins, helm") as progress:
-        _run_go(["install", *FLAGS, ldflags, "tool"], TOOLS_MODULE, progress, install_env)
-    # The provisioner is a separate Go module, because its old logrus import path conflicts with the other dependencies.
-    with step("volume provisioner") as progress:
-        _run_go(["install", *FLAGS, ldflags, "tool"], VOLUMES_MODULE, progress, install_env)
+    with step(f"Kubernetes {version}, etcd, CoreDNS, containerd, network plugins, helm") as progress:
+        _go_install(TOOLS_MODULE, target, progress, ldflags)
+    compile_addons(target)
     for name in CNI_PLUGINS:
         (target.bin / name).replace(target.cni / name)
     for name in KUBE_COMPONENTS:
-        link = target.bin / name
-        link.unlink(missing_ok=True)
-        link.symlink_to("kube")
-    (target.root / "built").write_text(version + "\n")
+        (target.bin / name).symlink_to("kube")
 
 
-def _run_go(arguments: list[str], module_dir: Path, progress: Step, extra_env: dict[str, str]) -> None:
-    """Run a Go command, and report the packages that it downloads or compiles as progress.
+def _go_install(module_dir: Path, target: Binaries, progress: Step, ldflags: str) -> None:
+    """Compile a module's commands and tools, and report the packages that Go downloads or compiles as progress.
 
     Packages in Go's cache are not reported. Raise ClusterError with the last lines of output if the command fails.
     """
-    command = ["go", arguments[0], "-v", *arguments[1:]]
-    environment = {**os.environ, "CGO_ENABLED": "0", **extra_env}
+    command = ["go", "install", "-v", *FLAGS, ldflags, "./cmd/...", "tool"]
+    # With fewer garbage collections, the compiler is faster. The limit applies to each of its processes.
+    environment = {"GOGC": "400", "GOMEMLIMIT": "2GiB", **os.environ, "CGO_ENABLED": "0", "GOBIN": str(target.bin)}
     lines: list[str] = []
     with subprocess.Popen(command, cwd=module_dir, env=environment, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
@@ -128,7 +133,7 @@ def _run_go(arguments: list[str], module_dir: Path, progress: Step, extra_env: d
             process.send_signal(signal.SIGINT)
             raise
     if process.returncode != 0:
-        raise ClusterError("go " + arguments[0] + " failed:\n" + "\n".join(lines[-20:]))
+        raise ClusterError("go install failed:\n" + "\n".join(lines[-20:]))
 
 
 def check_go() -> str | None:

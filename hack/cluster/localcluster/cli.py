@@ -24,6 +24,7 @@ Otherwise, this tool builds the components and runs them as local processes. Use
 EPILOG = """environment:
   CLUSTER_NAME       the cluster's name when --name is not given (default: agent-world)
   CLUSTER_PROVIDER   local or kind (default: kind if `docker info` succeeds)
+  CLUSTER_BUILD      prebuilt or source, for the local provider (default: prebuilt with micromamba and apt on x86-64)
   XDG_CACHE_HOME     the directory for binaries, images and state (default: ~/.cache)
 
 exit codes: 0 success, 1 failure (see standard error), 2 usage error, 3 the cluster is not up (`status` only),

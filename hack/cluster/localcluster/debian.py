@@ -6,6 +6,8 @@ from pathlib import Path
 
 from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run
 from .progress import step
+from .settings import cache_dir
+from .slots import locked
 
 # The package that provides each required program.
 PROGRAMS = {
@@ -47,7 +49,11 @@ def install() -> None:
         return
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
         raise ClusterError("install these Debian packages or their equivalents: " + " ".join(packages))
-    with step("installing " + " ".join(packages)):
+    with (
+        # `apt-get update` fails instead of waiting for another one.
+        locked(cache_dir() / "debian.lock", waiting_for="another installation of Debian packages"),
+        step("installing " + " ".join(packages)),
+    ):
         environment = {"DEBIAN_FRONTEND": "noninteractive"}
         run(["apt-get", "update", "-qq"], env=environment)
         # On a new machine, automatic updates may hold the dpkg lock.

@@ -1,7 +1,7 @@
 """Find or install kube-apiserver, etcd and helm for the tests that need an API server but no cluster.
 
 Each program comes from the PATH, or else from a conda-forge environment in the user's cache directory. The local
-cluster's Go build is a second source, with a newer Kubernetes version.
+cluster's build from source is a second source, with a newer Kubernetes version.
 
 A few slow tests also run Prometheus, promtool or Traefik. `provide` installs each of these on its first use, so that
 `make test` does not download them. Only `install` and `provide` change anything on disk.
@@ -184,25 +184,41 @@ def create_environment(prefix: Path, packages: Sequence[str], *options: str) -> 
     _run_installer(["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, *options, *packages])
 
 
+class DebianDownloader:
+    """Unpacks Debian packages under the directory ``work``. It needs no root, and changes nothing on the system."""
+
+    def __init__(self, work: Path) -> None:
+        self._work = work
+        for directory in (work / "lists" / "partial", work / "cache"):
+            directory.mkdir(parents=True)
+        settings = [
+            f"Dir::State::lists={work / 'lists'}",
+            f"Dir::Cache={work / 'cache'}",
+            "APT::Sandbox::User=root",  # do not switch to the user _apt, who cannot write to the cache directory
+            "Acquire::Retries=3",
+        ]
+        self._options = ["-qq", *(f"-o{setting}" for setting in settings)]
+        _run_installer(["apt-get", *self._options, "update"])
+
+    def has(self, package: str) -> bool:
+        """Return whether the distribution has a package of this name."""
+        return succeeds(["apt-cache", *self._options, "show", package], seconds=VERSION_TIMEOUT_SECONDS)
+
+    def extract(self, *packages: str) -> Path:
+        """Download packages without their dependencies, and return the root directory of their files."""
+        _run_installer(["apt-get", *self._options, "download", *packages], cwd=self._work)
+        for archive in self._work.glob("*.deb"):
+            _run_installer(["dpkg-deb", "--extract", str(archive), str(self._work / "files")])
+        return self._work / "files"
+
+
 def _extract_promtool(prefix: Path) -> None:
     """Copy promtool out of its Debian package. Installing the package would need root, and would start a server."""
-    work = prefix.parent
-    for directory in (work / "lists" / "partial", work / "cache", prefix / "bin"):
-        directory.mkdir(parents=True)
-    settings = [
-        f"Dir::State::lists={work / 'lists'}",
-        f"Dir::Cache={work / 'cache'}",
-        "APT::Sandbox::User=root",  # do not switch to the user _apt, who cannot write to the cache directory
-        "Acquire::Retries=3",
-    ]
-    options = ["-qq", *(f"-o{setting}" for setting in settings)]
-    _run_installer(["apt-get", *options, "update"])
+    (prefix / "bin").mkdir(parents=True)
+    downloader = DebianDownloader(prefix.parent)
     # Debian 13 has moved promtool into a package of its own.
-    has_own_package = succeeds(["apt-cache", *options, "show", "promtool"], seconds=VERSION_TIMEOUT_SECONDS)
-    _run_installer(["apt-get", *options, "download", "promtool" if has_own_package else "prometheus"], cwd=work)
-    for archive in work.glob("*.deb"):
-        _run_installer(["dpkg-deb", "--extract", str(archive), str(work / "files")])
-    for program in work.glob("files/usr/bin/promtool"):
+    files = downloader.extract("promtool" if downloader.has("promtool") else "prometheus")
+    for program in files.glob("usr/bin/promtool"):
         program.rename(prefix / "bin" / program.name)
 
 

@@ -13,7 +13,7 @@ import time
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from . import addons, binaries, cgroups, control_plane, debian, images, network_policies, node, pki, slots
+from . import addons, binaries, cgroups, control_plane, debian, images, network_policies, node, pki, prebuilt, slots
 from .api import Api
 from .commands import ClusterError
 from .node import Machine, Node
@@ -31,7 +31,8 @@ class Local:
 
     def __init__(self, folders: Folders) -> None:
         self.folders = folders
-        self.binaries = binaries.locate(folders.cache)
+        self._build = _choose_build(folders)
+        self.binaries = prebuilt.locate(folders.cache) if self._build == "prebuilt" else binaries.locate(folders.cache)
         self.processes = Processes(pids=folders.pids, logs=folders.logs, path=self.binaries.path)
 
     def missing_prerequisites(self) -> list[str]:
@@ -48,7 +49,7 @@ class Local:
     def build(self) -> None:
         """Install the Debian packages, build the binaries and create the system images, skipping any that exist."""
         debian.install()
-        binaries.build(self.folders.cache)
+        binaries.build(self.binaries, prebuilt.install if self._build == "prebuilt" else binaries.compile_all)
         images.ensure_system_images(self.binaries)
 
     def up(self, nodes: int) -> None:
@@ -58,7 +59,14 @@ class Local:
         """
         self._check_can_start(nodes)
         with self._locked():
+            if (recorded := _recorded_build(self.folders)) not in (None, self._build):
+                raise ClusterError(
+                    f"cluster {self.folders.name} was created with CLUSTER_BUILD={recorded}, whose data other versions"
+                    " cannot read; use that setting or another --name, or delete the cluster with `down --purge`"
+                )
             self.build()
+            if self._build == "prebuilt":
+                (self.folders.state / "prebuilt").touch()
             node_numbers = sorted({*self._started_nodes(), *range(1, nodes + 1)})
             addresses = slots.claim(self.folders)
             machine = self._machine(addresses)
@@ -230,7 +238,7 @@ class Local:
         return self.folders.kubeconfig
 
     def program(self, name: str) -> str:
-        """Return the path of kubectl or helm in our Go build. Raise ClusterError if it has not been built."""
+        """Return the path of kubectl or helm. Raise ClusterError if it has not been built."""
         if not self.binaries.built:
             raise ClusterError("the cluster components have not been built; run `build` first")
         return str(self.binaries.bin / name)
@@ -272,6 +280,21 @@ class Local:
             if self.folders.cache.resolve().is_relative_to(hidden):
                 return f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to another directory"
         return None
+
+
+def _choose_build(folders: Folders) -> str:
+    """Return "prebuilt" or "source". CLUSTER_BUILD takes precedence, then the build that created the cluster."""
+    requested = os.environ.get("CLUSTER_BUILD", "")
+    if requested not in ("", "prebuilt", "source"):
+        raise ClusterError(f"CLUSTER_BUILD must be prebuilt or source, not {requested!r}")
+    return requested or _recorded_build(folders) or ("prebuilt" if prebuilt.is_available() else "source")
+
+
+def _recorded_build(folders: Folders) -> str | None:
+    """Return the build that wrote the cluster's data, or None for a new cluster."""
+    if (folders.state / "prebuilt").exists():
+        return "prebuilt"
+    return "source" if (folders.state / "etcd").exists() else None
 
 
 def _format_count(number: int, noun: str = "node") -> str:

@@ -138,7 +138,10 @@ class Processes:
     def alive(self, name: str) -> bool:
         """Return whether the process recorded under this name is still running."""
         record = self.recorded(name)
-        return record is not None and record.pid in _session_members(record)
+        if record is None or record.boot != boot_id():
+            return False
+        stat = stat_of(record.pid)
+        return stat is not None and stat.start == record.start
 
     def pid(self, name: str) -> int:
         """Return the PID of a named process. Raise ClusterError with the tail of its log if it is not running."""

@@ -51,7 +51,7 @@ def step(title: str) -> Iterator[Step]:
     """Show progress for the enclosed block, and print its duration when it succeeds or fails."""
     progress = Step(title)
     if sys.stderr.isatty():
-        print(f"  … {title}", end="", file=sys.stderr, flush=True)
+        print(f"\r\033[K  … {title}", end="", file=sys.stderr, flush=True)
     try:
         yield progress
     except BaseException:
