@@ -25,7 +25,6 @@ from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, Module
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import INSTRUMENTED_CODE, Meta, StateDraft
 from agentworld_core.world.tree import Tree
-from agentworld_sandbox.migration_driver import MigrationDriver
 
 _MAX_CALLS = 25_000  # enough for the largest table with the default batch
 
@@ -43,6 +42,8 @@ def find_new_migrations(item: Replacement) -> list[str]:
 
 def migrate(tree: Tree, installed: Tree, *, module_id: str, name: str) -> Tree:
     """Return the state after a migration, whose module is active in ``installed``. Raises InvalidField if it fails."""
+    from agentworld_sandbox.migration_driver import MigrationDriver  # it needs wasmtime, which is optional
+
     table, draft = open_table(installed), StateDraft(tree)
     assert table is not None
     module = next(module for module in table.modules if module.module_id == module_id)

@@ -7,6 +7,7 @@ import dataclasses
 import errno
 import json
 import pickle
+import subprocess
 import sys
 from pathlib import Path
 
@@ -145,6 +146,12 @@ def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, te
     with pytest.raises(GatewayError) as caught:
         World.from_source(tmp_path / "data" / "log")
     assert str(caught.value) == text_snapshot
+
+
+@pytest.mark.slow
+def test_the_library_can_be_imported_without_extras():
+    hide = "import sys; sys.modules.update(dict.fromkeys(['backports', 'obstore', 'rich', 'typer', 'wasmtime']))"
+    subprocess.run([sys.executable, "-c", f"{hide}; import agentworld.debugging, agentworld.world"], check=True)
 
 
 def test_a_damaged_data_directory_is_reported_with_its_code(tmp_path):
