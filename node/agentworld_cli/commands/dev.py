@@ -131,8 +131,10 @@ async def dev(
     if fresh and world_dir.exists():
         clear_world(world_dir)
     async with contextlib.AsyncExitStack() as stack:
-        address, world_task = target.gateway, None
-        if address is None:
+        world_task: asyncio.Task[None] | None = None
+        if target.gateway is not None:
+            address = target.gateway
+        else:
             flags = [flag for flag, is_set in (("--all", everything), ("--quiet", quiet), ("--share", share)) if is_set]
             options = [*(f"--set={setting}" for setting in settings or []), *flags]
             own_world = _run_dev_world(world_dir, files, options, output, genesis, port=target.port)
