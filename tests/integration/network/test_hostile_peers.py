@@ -335,7 +335,10 @@ async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_n
 
 
 @on_both
-async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(nets: Group) -> None:
+async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(
+    nets: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dialer, "_MAX_BACKOFF_SECONDS", 0.2)
     gate = nets.make(limits=Limits(unknown_peers=1))
     first, second, known = (nets.make() for _ in range(3))
     gate.admit((known.peer_id,), banned=())

@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from agentworld_node.network import stream
+from agentworld_node.network import stream, tls
 from agentworld_node.network.frames import Kind
 from agentworld_node.network.interface import Limits
 from agentworld_node.network.tls import TlsNetwork
@@ -166,7 +166,9 @@ async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Gro
     assert sum(network.counters()["duplicates"] for network in networks) < 50
 
 
-async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group) -> None:
+async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (stream, tls):  # a network reads its setting at this interval
+        monkeypatch.setattr(module, "CHECK_INTERVAL_SECONDS", 0.1)
     one, two, older = nets.make(), nets.make(), nets.make(kind="libp2p")
     for network in (one, two, older):
         await network.start()

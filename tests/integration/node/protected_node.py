@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import ssl
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -17,10 +18,11 @@ from agentworld_client.util.files import write_atomically
 from agentworld_core.access import AccessPolicy, ClientRules, InternalKey, TokenGrant, token_digest
 from agentworld_supervisor.ports import free_port
 from tests.authority import Authority
-from tests.integration.node.cluster_of_nodes import CLI, NodeProcess
+from tests.integration.node.cluster_of_nodes import NodeProcess
 from tests.unit.node.material import Material
 from tests.waiting import until
 
+PROGRAM = Path(__file__).with_name("quick_reload_node.py")
 INTERNAL_KEY = InternalKey("5e" * 32)
 TOKENS = {
     "team": "team-0123456789abcdef0123456789",
@@ -63,7 +65,7 @@ class ProtectedNode(NodeProcess):
 
     def command(self) -> Sequence[str]:
         access = ("--access-file", str(self.access_file), "--internal-port", str(self.internal_port))
-        return (*CLI, "node", "--config", str(self._config), *access)
+        return (sys.executable, str(PROGRAM), "node", "--config", str(self._config), *access)
 
     def client_with(self, token: str, **options: Any) -> GatewayClient:
         return GatewayClient(self.url, credentials=Credentials(token=token, tls=self.trust), **options)
