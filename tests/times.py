@@ -4,7 +4,7 @@
 
 A test's time includes its fixtures. A shared fixture therefore counts for the first test that uses it, and the CPU time
 of its processes for the last one. CPU time covers the pytest process and the subprocesses that ended during the test.
-It leaves out detached worlds and the pods of a cluster, which show only in the wall time.
+It leaves out detached worlds, the commands of a fork server and the pods of a cluster. These show only in wall time.
 
 The speed of a virtual machine can change by half within a minute. The plugin therefore also times a fixed workload
 every few seconds, so that the times of the tests can be compared with the speed that the machine had while they ran.

@@ -30,6 +30,7 @@ from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_supervisor.world_dir import WorldDir
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
+from tests.integration.fork_server import ForkServer
 from tests.integration.worlds import CLI, SECONDS, resource
 from tests.waiting import until
 
@@ -52,6 +53,7 @@ class Host:
         self.home = WorldDir(self.folder / "agentworld" / name)
         self.folder.mkdir()
         self._there = ("nsenter", f"--net={NAMESPACES / name}")
+        self._fork_server = ForkServer(*self._there)
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "link", "set", f"to-{name}", "master", "hub", "up")
@@ -59,14 +61,17 @@ class Host:
         for device in ("eth0", "lo"):
             run(*self._there, "ip", "link", "set", device, "up")
 
-    async def start(self, *words: object) -> asyncio.subprocess.Process:
+    def _environment(self) -> dict[str, str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("AGENTWORLD_")}
+        return environment | {"XDG_DATA_HOME": str(self.folder)} | ({"PYTHONPATH": self.code} if self.code else {})
+
+    async def start(self, *words: object) -> asyncio.subprocess.Process:
         return await asyncio.create_subprocess_exec(
             *self._there,
             *CLI,
             *map(str, words),
             cwd=self.folder,
-            env=environment | {"XDG_DATA_HOME": str(self.folder)} | ({"PYTHONPATH": self.code} if self.code else {}),
+            env=self._environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -78,19 +83,33 @@ class Host:
         assert process.returncode == 0, f"{self.name}: {out.decode()} {err.decode()}"
         return out.decode(), err.decode()
 
+    async def tries(self, *words: object) -> subprocess.CompletedProcess[str]:
+        """Run ``agentworld`` on this host, and return its result even if it fails."""
+        if self.code:
+            process = await self.start(*words)
+            out, err = await asyncio.wait_for(process.communicate(), SECONDS)
+            return subprocess.CompletedProcess(words, process.returncode, out.decode(), err.decode())
+        arguments = [str(word) for word in words]
+        return await asyncio.to_thread(self._fork_server.run, arguments, cwd=self.folder, env=self._environment())
+
+    async def prints(self, *words: object) -> str:
+        """Run ``agentworld`` on this host, assert that it succeeds, and return its stdout."""
+        result = await self.tries(*words)
+        assert result.returncode == 0, f"{self.name}: {result}"
+        return result.stdout
+
     async def does(self, *words: object) -> Any:
         """Run ``agentworld`` on this host and return its JSON output."""
-        return json.loads((await self.ended(await self.start(*words, "-o", "json")))[0])
+        return json.loads(await self.prints(*words, "-o", "json"))
 
     async def registers(self, agent: str, *where: str) -> None:
         """Register an agent and wait for the commit. Retry while the outcome is unknown, as the command advises."""
         words = ("submit", *where, "--nonce", time.time_ns() // 1000, "--agent", agent, "agent.register")
 
         async def is_committed() -> bool:
-            process = await self.start(*words, '{"position": [0, 0]}')
-            said = await asyncio.wait_for(process.communicate(), SECONDS)
-            assert process.returncode in (0, NO_ANSWER), f"{self.name}: {said}"
-            return process.returncode == 0
+            result = await self.tries(*words, '{"position": [0, 0]}')
+            assert result.returncode in (0, NO_ANSWER), f"{self.name}: {result}"
+            return result.returncode == 0
 
         await until(is_committed, f"{self.name} has committed the action of {agent}")
 
@@ -108,6 +127,11 @@ class Host:
             return await until(look, f"{what} at {self.name}")
         except AssertionError as error:
             raise AssertionError(f"{error}: {state}") from None
+
+    async def catches_up_with(self, other: Host) -> None:
+        """Wait until all nodes of this host have the blocks that the gateway of `other` has now."""
+        height = (await other.does("status"))["head"]["height"]
+        await self.when(lambda state: all(node["height"] >= height for node in state["nodes"]), f"block {height}")
 
     async def signs(self, reason: str) -> None:
         """Wait for a document that needs signatures, and sign it with the command that the status suggests."""
@@ -170,7 +194,7 @@ async def vote_twice(cheat: Host, witness: Host) -> None:
         return bool(status["evidence"])
 
     try:
-        await until(is_proven, "two votes are proven")
+        await until(is_proven, "two votes are proven", pause=PAUSE_SECONDS)
     finally:
         await network.stop()
 
@@ -185,14 +209,16 @@ async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
     changes = {"patch": [{"set": {"path": ["administrators"], "value": [ada.name]}}]}
     (ada.folder / "changes.json").write_text(json.dumps(changes))
     number = (await ada.does("proposal", "create", "changes.json"))["proposal"]
-    said, _ = await ada.ended(await ada.start("proposal", "dry-run", number))
+    said = await ada.prints("proposal", "dry-run", number)
     assert "2 of bo, cy, di " in said, said
     author = (await ada.does("proposal", "show", number))["author"]
     for host in others:
-        refusal = await (await ada.start("submit", "--key", key, "--agent", author, *grant)).communicate()
-        assert b"for administrators" in b"".join(refusal), refusal
+        refusal = await ada.tries("submit", "--key", key, "--agent", author, *grant)
+        assert "for administrators" in refusal.stdout + refusal.stderr, refusal
+        await host.catches_up_with(ada)
         await host.does("proposal", "approve", number)
     await others[-1].does("proposal", "apply", number)
+    await ada.catches_up_with(others[-1])
     await ada.does("submit", "--key", key, "--agent", author, *grant)
     return [author, *(item["approver"] for item in (await ada.does("proposal", "show", number))["approvals"])]
 
@@ -207,8 +233,8 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
     say("founded: four vote, and each has taken an action")
 
     for words in (("time", "--speed", "10"), ("reset", "--yes")):
-        refusal = await (await ada.start(*words)).communicate()
-        assert b"shared world" in refusal[1], refusal
+        refusal = await ada.tries(*words)
+        assert "shared world" in refusal.stderr, refusal
     world.agents += await name_an_administrator(ada, bo, cy)
 
     await di.does("down")
@@ -252,10 +278,9 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
 
     pinned = (await ada.does("invite"))["genesis_hash"]
     for host in world.hosts:
-        height = (await ada.does("status"))["head"]["height"]
-        await host.when(lambda state, height=height: all(n["height"] >= height for n in state["nodes"]), "all is there")
+        await host.catches_up_with(ada)
         await host.does("verify", "--replay", "--genesis-hash", pinned)
-        events, _ = await host.ended(await host.start("events", "agent.registered", "-o", "json"))
+        events = await host.prints("events", "agent.registered", "-o", "json")
         assert [json.loads(line)["agent_id"] for line in events.splitlines()] == world.agents
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 

@@ -17,7 +17,18 @@ from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.ports import LOOPBACK
 from agentworld_supervisor.processes import start_time
 from agentworld_supervisor.status import WorldState
-from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, resource, run_cli, verify, world
+from tests.integration.worlds import (
+    LocalWorld,
+    agents,
+    key,
+    moves,
+    registrations,
+    resource,
+    run_cli,
+    run_fresh_cli,
+    verify,
+    world,
+)
 from tests.waiting import until
 
 
@@ -216,7 +227,7 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
     local.data = tmp_path / "agentworld" / "aurora"
     try:
         words = ("up", "-f", "-", "--port", "0", "--detach", "--output", "json")
-        started = await run_cli(*words, typed=json.dumps(world(1, network={"port": 4002})))
+        started = await run_fresh_cli(*words, typed=json.dumps(world(1, network={"port": 4002})))
         assert started.returncode == 0, started.stderr
         notes = json.loads(started.stdout)["notices"]
         (ignored,) = [note for note in notes if "no effect" in note]
@@ -224,13 +235,13 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
         state = WorldState.from_dict(json.loads(started.stdout))
         assert (state.phase, state.data) == ("Running", str(local.data))
 
-        status = await run_cli("status", "--gateway", state.gateway, "--output", "json")
+        status = await run_fresh_cli("status", "--gateway", state.gateway, "--output", "json")
         assert json.loads(status.stdout)["local_world"]["world"] == "aurora"
-        shown = await run_cli("status", "--gateway", state.gateway)
+        shown = await run_fresh_cli("status", "--gateway", state.gateway)
         assert "World aurora: running" in shown.stdout
         assert "Node aurora-gateway-0" in shown.stdout
         assert "progress idle:" in shown.stdout
-        why = await run_cli("consensus", "status", "--node", "aurora-0")
+        why = await run_fresh_cli("consensus", "status", "--node", "aurora-0")
         assert "ok idle:" in why.stdout, why.stderr
         assert re.search(r"World aurora\b.* aurora-0", why.stdout)
 

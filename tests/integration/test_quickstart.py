@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from tests.integration.worlds import run_cli
+from tests.integration.worlds import run_fresh_cli
 
 pytestmark = pytest.mark.integration
 
 
 async def json_of(*words: str) -> Any:
-    result = await run_cli(*words, "--output", "json")
+    result = await run_fresh_cli(*words, "--output", "json")
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout)
 
@@ -26,12 +26,12 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     monkeypatch.chdir(tmp_path)
-    tried = await run_cli("up", "--dry-run", "--port", "0")
+    tried = await run_fresh_cli("up", "--dry-run", "--port", "0")
     assert "world/aurora created (dry run)" in tried.stdout, tried.stderr
     assert not (tmp_path / "share").exists()
     commands = [["down", "aurora"]]
     try:
-        started = await run_cli("up", "--port", "0", "--detach")
+        started = await run_fresh_cli("up", "--port", "0", "--detach")
         assert started.returncode == 0, started.stderr
         (before,) = await json_of("list")
         assert before["running"]
@@ -42,18 +42,18 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         commands = [line[1:] for line in words if line[0] == "agentworld"]
         assert [line[0] for line in commands] == ["keys", "submit", "status", "verify", "down"]
         for command in commands[:-1]:
-            result = await run_cli(*command)
+            result = await run_fresh_cli(*command)
             assert result.returncode == 0, result.stderr
 
-        anew = await run_cli("reset", "--yes")
+        anew = await run_fresh_cli("reset", "--yes")
         assert anew.returncode == 0, anew.stderr
         assert not (await json_of("list"))[0]["running"]
-        stopped = await run_cli("head")
+        stopped = await run_fresh_cli("head")
         assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
         again = await json_of("up", "--port", "0", "--detach")
         assert again["height"] == 0
         assert again["genesis_hash"] not in started.stdout
     finally:
-        ended = await run_cli(*commands[-1])
+        ended = await run_fresh_cli(*commands[-1])
     assert ended.returncode == 0, ended.stderr
     assert f"agentworld up {before['world']}" in ended.stdout

@@ -28,11 +28,13 @@ from agentworld_supervisor.endpoints import find_endpoint
 from agentworld_supervisor.lockfile import find_supervisor
 from agentworld_supervisor.processes import start_time
 from agentworld_supervisor.status import WorldState
+from tests.integration.fork_server import TIMEOUT_SECONDS, ForkServer
 from tests.waiting import until
 
 SECONDS = 200.0
 """Timeout for waits. Only a hang reaches it, even where a process needs a minute to start."""
 CLI = (sys.executable, "-P", "-m", "agentworld_node")
+_FORK_SERVER = ForkServer()
 
 FAST = {
     "consensus": {"blockInterval": "100ms"},
@@ -233,9 +235,16 @@ def moves(actors: Sequence[Agent], count: int) -> list[ActionEnvelope]:
 
 
 async def run_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    """Run ``agentworld`` in a subprocess, with `typed` as its standard input."""
+    """Run ``agentworld`` in a process of its own, with `typed` as its standard input. See ``fork_server``."""
+    if typed or sys.platform != "linux":  # the system libraries of macOS do not survive a fork
+        return await run_fresh_cli(*words, typed=typed)
+    return await asyncio.to_thread(_FORK_SERVER.run, words, cwd=Path.cwd(), env=os.environ.copy())
+
+
+async def run_fresh_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
+    """Run ``agentworld`` in a new interpreter, with pipes as its streams."""
     return await asyncio.to_thread(
-        subprocess.run, [*CLI, *words], capture_output=True, text=True, input=typed, timeout=240
+        subprocess.run, [*CLI, *words], capture_output=True, text=True, input=typed, timeout=TIMEOUT_SECONDS
     )
 
 
