@@ -52,6 +52,14 @@ COUNT_SOCKET_RESULTS = """{
     }
   };
 }"""
+DISABLED_CHROMIUM_FEATURES = (
+    # GWP-ASan moves a random sample of allocations to the end of a page, so an empty font name can get an odd address.
+    # The system's fontconfig reads an odd pointer as an offset, and the browser crashes.
+    *("GwpAsanMalloc", "GwpAsanPartitionAlloc"),
+    # Even a headless browser prepares its address bar and a spare renderer, which costs more than loading our page.
+    *("InitialWebUI", "PreloadTopChromeWebUI", "WebUIOmniboxAimPopup", "WebUIOmniboxPopup"),
+    "SpareRendererForSitePerProcess",
+)
 
 
 class PageNavigated(AssertionError):
@@ -179,9 +187,10 @@ class Chromium(Page):
         return [
             "--headless=new",
             "--no-sandbox",  # required as root and in containers
-            # GWP-ASan moves a random sample of allocations to the end of a page, so an empty font name can get an odd
-            # address. The system's fontconfig reads an odd pointer as an offset, and the browser crashes.
-            "--disable-features=GwpAsanMalloc,GwpAsanPartitionAlloc",
+            f"--disable-features={','.join(DISABLED_CHROMIUM_FEATURES)}",
+            "--no-startup-window",
+            "--disable-extensions",
+            "--disable-component-extensions-with-background-pages",
             "--window-size=1280,860",
             "--disable-gpu",
             "--disable-dev-shm-usage",
