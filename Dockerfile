@@ -29,52 +29,60 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 \
     PIP_NO_CACHE_DIR=1 \
     PIP_NO_INPUT=1 \
     PIP_ROOT_USER_ACTION=ignore \
-    PIP_NO_DEPS=1
+    PIP_NO_DEPS=1 \
+    UV_COMPILE_BYTECODE=1 \
+    UV_NO_CACHE=1 \
+    UV_NO_CONFIG=1
 WORKDIR /src
-COPY requirements/build.lock requirements/
+COPY requirements/build.lock requirements/uv.lock requirements/
 RUN python3 -m venv --without-pip /opt/agent-world \
  && python3 -m venv /opt/build \
- && /opt/build/bin/pip install --require-hashes --requirement requirements/build.lock
+ && /opt/build/bin/pip install --require-hashes --requirement requirements/build.lock --requirement requirements/uv.lock
 
 FROM builder AS code
 COPY pyproject.toml README.md LICENSE ./
 COPY node node
 COPY operator operator
-RUN /opt/build/bin/pip wheel --no-build-isolation --wheel-dir /wheels . \
- && /opt/build/bin/pip --python /opt/agent-world/bin/python install --prefix /opt/code /wheels/*.whl
+RUN /opt/build/bin/hatchling build --target wheel --directory /wheels \
+ && /opt/build/bin/uv pip install --offline --no-deps --python /opt/agent-world/bin/python --prefix /opt/code /wheels/*.whl
 
 # Build the optional Rust extension, which speeds up nodes. Only this stage installs Rust. On Debian 12, a recent enough
-# version is packaged as cargo-web.
+# version is packaged as cargo-web. Removing it again is much faster than storing a layer of over 1 GB.
 FROM builder AS native
 ARG NATIVE=yes
 COPY native native
 RUN mkdir /opt/native \
  && if [ -z "$NATIVE" ]; then exit; fi \
  && apt-get update -qq \
- && apt-get install -y -qq --no-install-recommends gcc libc6-dev \
-      $(apt-cache show cargo-web >/dev/null 2>&1 && echo cargo-web || echo cargo) >/dev/null \
+ && compilers="gcc libc6-dev $(apt-cache show cargo-web >/dev/null 2>&1 && echo cargo-web || echo cargo)" \
+ && apt-get install -y -qq --no-install-recommends $compilers >/dev/null \
  && export PATH="/opt/build/bin:$PATH" ${PIP_CERT:+CARGO_HTTP_CAINFO="$PIP_CERT"} \
  && pip wheel --no-build-isolation --wheel-dir /wheels ./native \
  && pip --python /opt/agent-world/bin/python install --prefix /opt/native /wheels/*.whl \
+ && apt-get purge -y -qq --autoremove -o APT::AutoRemove::SuggestsImportant=false \
+      -o APT::AutoRemove::RecommendsImportant=false $compilers >/dev/null \
+ && rm -rf native/target ~/.cargo /var/cache/apt /var/lib/apt/lists \
  || { echo "nodes do without this package: --build-arg NATIVE= leaves it out"; exit 1; }
+
+FROM builder AS installer
+COPY hack/image-dependencies hack/pip_settings.py hack/
 
 # Besides the node, the lock file covers the MCP server and libp2p. With libp2p, a World from an earlier release keeps
 # running while its pods are replaced.
-FROM builder AS node-dependencies
+FROM installer AS node-dependencies
 COPY requirements/node-image.lock requirements/
-RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/node-image.lock \
- && /opt/build/bin/pip --python /opt/agent-world/bin/python install /wheels/*.whl
+RUN sh hack/image-dependencies requirements/node-image.lock
 
-FROM builder AS operator-dependencies
+FROM installer AS operator-dependencies
 COPY requirements/operator.lock requirements/
-RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/operator.lock \
- && /opt/build/bin/pip --python /opt/agent-world/bin/python install /wheels/*.whl
+RUN sh hack/image-dependencies requirements/operator.lock
 
 # The kernel drops signals to PID 1 unless it has a handler, and Python has none during startup. A container that is
 # stopped in its first second would therefore run until it is killed. We run tini as PID 1, which forwards signals.
 FROM base AS init
 RUN apt-get update -qq \
- && apt-get install -y -qq --no-install-recommends tini >/dev/null
+ && apt-get install -y -qq --no-install-recommends tini >/dev/null \
+ && rm -rf /var/cache/apt /var/lib/apt/lists
 
 # The base of both images. It has no compiler, needs neither pip nor a shell, and writes only to volumes and /tmp.
 FROM base AS runtime
