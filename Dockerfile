@@ -44,7 +44,8 @@ COPY pyproject.toml README.md LICENSE ./
 COPY node node
 COPY operator operator
 RUN /opt/build/bin/hatchling build --target wheel --directory /wheels \
- && /opt/build/bin/uv pip install --offline --no-deps --python /opt/agent-world/bin/python --prefix /opt/code /wheels/*.whl
+ && /opt/build/bin/uv pip install --offline --no-deps --python /opt/agent-world/bin/python --prefix /opt/code /wheels/*.whl \
+ && rm -f /opt/code/.lock
 
 # Build the optional Rust extension, which speeds up nodes. Only this stage installs Rust. On Debian 12, a recent enough
 # version is packaged as cargo-web. Removing it again is much faster than storing a layer of over 1 GB.
