@@ -24,6 +24,8 @@ from agentworld_sandbox.thread_stack import run_with_large_stack
 @functools.cache
 def _instantiate() -> tuple[wasmtime.Store, wasmtime.Instance]:
     store = wasmtime.Store()
+    # Never free the store: at exit, its finalizer may run after wasmtime is torn down, and print a traceback.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(store))
     with compiling():
         module = wasmtime.Module(store.engine, Path(__file__).with_name("libc.wasm").read_bytes())
         return store, wasmtime.Instance(store, module, [])
