@@ -95,7 +95,8 @@ async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
-async def test_restore_completes_after_a_crash_at_any_write(*, before: bool) -> None:
+@pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
+async def test_restore_completes_after_a_crash_at_any_write(*, before: bool, stride: int) -> None:
     calm, found = await restored()
     calm.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)
     number, more = int(before), True
@@ -104,7 +105,7 @@ async def test_restore_completes_after_a_crash_at_any_write(*, before: bool) -> 
         harness.kube.kill_before, harness.kube.kill_at = before, len(calm.kube.writes) + 1 + number
         await harness.settle()
         more = harness.kube.kill_at is None
-        number += 2
+        number += stride
         assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected"), f"killed at write {number}"
         assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == found.genesis
         assert decrypted_backup(harness).keys["aurora-1"].signers.keys() == {1, 2}

@@ -209,7 +209,8 @@ async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
-async def test_rollout_completes_after_a_crash_at_any_write(before: bool) -> None:
+@pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
+async def test_rollout_completes_after_a_crash_at_any_write(before: bool, stride: int) -> None:
     world = await running(2, gateway={"replicas": 0})
     number, more = int(before), True
     while more:
@@ -220,7 +221,7 @@ async def test_rollout_completes_after_a_crash_at_any_write(before: bool) -> Non
         said = f"killed at write {number}"
         assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-0"], 1), said
         more = harness.kube.kill_at is None
-        number += 2
+        number += stride
 
 
 async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(text_snapshot: SnapshotAssertion) -> None:

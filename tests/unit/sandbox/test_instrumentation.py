@@ -168,8 +168,16 @@ def test_a_module_stays_valid_if_its_exports_are_at_the_limits_of_the_validator(
             sandbox.check(with_large_types(count), ("missing",), instrumented=False)
         return "type size" in str(caught.value)
 
-    largest = bisect.bisect_left(range(1001), True, key=is_invalid) - 1
+    def fails_validation(count):  # unlike the sandbox, this does not compile the valid modules of the search
+        try:
+            wasmtime.Module.validate(wasmtime.Engine(), with_large_types(count))
+        except wasmtime.WasmtimeError:
+            return True
+        return False
+
+    largest = bisect.bisect_left(range(1001), True, key=fails_validation) - 1
     assert 0 < largest < 1000
+    assert (is_invalid(largest), is_invalid(largest + 1)) == (False, True)
     for code in (with_large_types(largest), module(extra=f'(func (export "{FUEL_EXPORT.ljust(100_000, "x")}"))')):
         assert outcome(sandbox, code, b"echo")[0] == b"echo"
 

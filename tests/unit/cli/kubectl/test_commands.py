@@ -498,6 +498,7 @@ def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> 
     assert result.stderr == ""
 
 
+@pytest.mark.slow
 def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -314,6 +314,7 @@ async def test_a_socket_stops_reading_while_its_client_does_not_read_and_then_an
     await sending
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http: Http, clients: Clients) -> None:
     await commit_objects(http)
     large_request = post(bytes(MIB // 2))
