@@ -14,6 +14,7 @@ import typer.main
 from typer.core import TyperGroup
 
 from agentworld_cli.registry import MODULES
+from tests.unit import quick_compiler
 from tests.unit.virtual import VirtualLoop
 
 
@@ -25,6 +26,13 @@ def no_waiting_for_the_disk() -> Iterator[None]:
         for name in ("fsync", "fdatasync"):
             patch.setattr(os, name, lambda _descriptor: None, raising=False)
         patch.delattr(fcntl, "F_FULLFSYNC", raising=False)
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def scripts_compiled_quickly(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        quick_compiler.install(patch, request.path)
         yield
 
 
