@@ -81,6 +81,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         help="protocol version of the world; with --code, one that the older nodes support",
     )
     parser.add_argument("--clients", type=int, default=6, help="agents that act (default: 6)")
+    parser.add_argument("--pause", type=float, default=Setup.pause, help="seconds that a client waits between actions")
     parser.add_argument("--patience", type=float, default=30.0, help="seconds in which it has to be well again")
     parser.add_argument("--handover", type=int, default=0, metavar="COUNT", help="transfers, stops and crashes")
     parser.add_argument("--folder", type=Path, default=BUILD, help="where runs have their folders")
@@ -119,6 +120,7 @@ async def run(path: Path, options: argparse.Namespace) -> int:
         seed=options.seed,
         validators=options.nodes,
         clients=options.clients,
+        pause=options.pause,
         gateways=options.gateways,
         links=network.Shape(loss_percent=options.loss) if needs_emulator(options) else None,
         parameters=dataclasses.replace(LONG_RUN_PARAMETERS, rules=options.rules, beat_ms=beat_ms),

@@ -24,6 +24,10 @@ MODULE = (sys.executable, "-m", "tests.integration.blackbox")
 ROOT = Path(__file__).parents[3]
 SHORT = "freeze,isolate,split,kill,disk,clock,expensive,beat,starve"
 
+with_each_load = pytest.mark.parametrize(
+    "pause", ["0.5", pytest.param("0.05", marks=pytest.mark.long)], ids=["paced", "saturated"]
+)
+
 
 async def start(*words: str) -> asyncio.subprocess.Process:
     pipe, out = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
@@ -34,9 +38,10 @@ def inside(folder: Path) -> list[Path]:
     return sorted(folder.iterdir())
 
 
-async def test_short_run_with_faults_has_no_violations(tmp_path: Path) -> None:
+@with_each_load
+async def test_short_run_with_faults_has_no_violations(tmp_path: Path, pause: str) -> None:
     options = {"--seed": "3", "--kinds": SHORT, "--clients": "3", "--patience": "120", "--folder": str(tmp_path)}
-    options |= {"--gateways": "1", "--code": "tests/without_native"}
+    options |= {"--gateways": "1", "--code": "tests/without_native", "--pause": pause}
     process = await start("--once", *itertools.chain.from_iterable(options.items()))
     said = (await process.communicate())[0].decode()
     print(said)
@@ -50,11 +55,12 @@ async def test_short_run_with_faults_has_no_violations(tmp_path: Path) -> None:
     assert inside(tmp_path) == []
 
 
-async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Path) -> None:
+@with_each_load
+async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Path, pause: str) -> None:
     if reason := network.prepare():
         pytest.skip(reason)
     options = ("--seed", "2", "--kinds", ",".join(LINK_KINDS), "--clients", "3", "--patience", "120")
-    process = await start("--once", *options, "--folder", str(tmp_path))
+    process = await start("--once", *options, "--pause", pause, "--folder", str(tmp_path))
     said = (await process.communicate())[0].decode()
     assert process.returncode == 0, said
     assert "faults=3" in said

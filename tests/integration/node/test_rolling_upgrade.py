@@ -54,14 +54,15 @@ def build_observer_of_moves() -> GenesisModule:
     return genesis_module(declared, code)
 
 
-async def act(world: Cluster, agent: Agent, done: asyncio.Event) -> list[str]:
-    """Commit actions one at a time until `done` is set, and return their ids."""
+async def act(world: Cluster, agent: Agent, done: asyncio.Event, *, pause: float = 0.0) -> list[str]:
+    """Commit actions one at a time, `pause` seconds apart, until `done` is set, and return their ids."""
     committed = []
     while not done.is_set():
         action = agent.act("agent.move", {"to": [len(committed), 0]})
         (receipt,) = await world.commit("g0", [action])
         assert receipt["ok"], receipt
         committed.append(receipt["action_id"])
+        await asyncio.sleep(pause)
     return committed
 
 
@@ -117,7 +118,11 @@ async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> li
     return [receipt["action_id"] for receipt in receipts] + [one for task in acting for one in task.result()]
 
 
-async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_path: Path, release: str) -> None:
+# Without a pause, the load takes all cores, and each rolled-back validator has many more blocks to fetch.
+@pytest.mark.parametrize("pause", [0.5, pytest.param(0.0, marks=pytest.mark.long)], ids=["paced", "saturated"])
+async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(
+    tmp_path: Path, release: str, pause: float
+) -> None:
     parameters = dataclasses.replace(PARAMETERS, rules=1)
     material = Material(tmp_path, others=["g0"], parameters=parameters, modules=[build_observer_of_moves()])
     async with cluster(material) as world:
@@ -128,7 +133,7 @@ async def test_rolling_upgrade_from_the_release_and_rollback_lose_no_action(tmp_
         await world.commit("g0", actions)
         done = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
-            acting = [tasks.create_task(act(world, agent, done)) for agent in agents]
+            acting = [tasks.create_task(act(world, agent, done, pause=pause)) for agent in agents]
             for name in material.validators:
                 await world[name].stop()
                 world[name].code = ""
