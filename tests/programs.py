@@ -9,6 +9,9 @@ import pytest
 
 from localcluster import kubernetes_tools
 
+# With a small heap, a Go program spends much of its time collecting garbage.
+GO_SETTINGS = {"GOGC": "400"}
+
 
 def require_program(name: str) -> str:
     """Return the path of a program, which is installed on its first use.
@@ -25,5 +28,6 @@ def require_program(name: str) -> str:
 
 def promtool(*words: str) -> None:
     """Run promtool and assert that it succeeds."""
-    result = subprocess.run([require_program("promtool"), *words], capture_output=True, text=True, check=False)
+    command = [require_program("promtool"), *words]
+    result = subprocess.run(command, env=os.environ | GO_SETTINGS, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -153,7 +153,7 @@ class Cluster:
             "--feature-gates=WatchList=false",
             f"--disable-admission-plugins={','.join(UNUSED_ADMISSION_PLUGINS)}",
         )
-        self.api = self._stack.enter_context(api_server(toolset, self.directory, *options))
+        self.api = self._stack.enter_context(api_server(toolset, self.directory, *options, go_settings={}))
         self.admin_kubeconfig = self._write_json("admin.json", self.api.kubeconfig(self._certificate))
         # The operator's image has no Rust extension, so hide the one that may be installed here.
         (self.directory / "agentworld_native.py").write_text("raise ModuleNotFoundError(name=__name__)\n")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import secrets
 import ssl
 import subprocess
 import urllib.error
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from agentworld_supervisor.ports import free_port
 from tests.chart.crd import FILES, crd
+from tests.programs import GO_SETTINGS
 from tests.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -27,6 +29,10 @@ if TYPE_CHECKING:
 JSON = "application/json"
 GROUP = "/apis/agentworld.dev/v1alpha1"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+# We skip verification: a server has just generated a self-signed certificate, and we connect over loopback.
+_OPENER = urllib.request.build_opener(
+    urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=ssl._create_unverified_context())
+)
 
 
 @dataclass(frozen=True)
@@ -69,11 +75,8 @@ class ApiServer:
             headers["Impersonate-User"] = user
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, method=method, data=data, headers=headers)
-        # We skip verification: the server has just generated a self-signed certificate, and we connect over loopback.
-        trusting = urllib.request.HTTPSHandler(context=ssl._create_unverified_context())
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), trusting)
         try:
-            with opener.open(request, timeout=60) as answer:
+            with _OPENER.open(request, timeout=60) as answer:
                 return Answer(answer.status, _object(answer.read()))
         except urllib.error.HTTPError as error:
             with error:
@@ -110,7 +113,9 @@ def running(
 
 
 @contextlib.contextmanager
-def api_server(toolset: Toolset, directory: Path, *options: str) -> Iterator[ApiServer]:
+def api_server(
+    toolset: Toolset, directory: Path, *options: str, go_settings: Mapping[str, str] = GO_SETTINGS
+) -> Iterator[ApiServer]:
     """Run etcd and kube-apiserver until the context exits, with their files in ``directory``.
 
     ``options`` are appended to the server's command line, so they override the defaults. If the server does not become
@@ -123,12 +128,17 @@ def api_server(toolset: Toolset, directory: Path, *options: str) -> Iterator[Api
         f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}",
         f"--initial-cluster=e={peer_url}",
     ]  # fmt: skip
-    with running(storage, directory / "etcd.log"), api_server_over([etcd_url], toolset, directory, *options) as api:
+    with (
+        running(storage, directory / "etcd.log"),
+        api_server_over([etcd_url], toolset, directory, *options, go_settings=go_settings) as api,
+    ):
         yield api
 
 
 @contextlib.contextmanager
-def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, directory: Path, *options: str) -> Iterator[ApiServer]:
+def api_server_over(
+    etcd_urls: Sequence[str], toolset: Toolset, directory: Path, *options: str, go_settings: Mapping[str, str]
+) -> Iterator[ApiServer]:
     """Like ``api_server``, but use an etcd cluster that is already running."""
     port, token = free_port(), secrets.token_hex(16)
     (directory / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
@@ -148,7 +158,7 @@ def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, directory: Path,
         "--disable-admission-plugins=ServiceAccount", *options,
     ]  # fmt: skip
     log = directory / "kube-apiserver.log"
-    with running(server, log) as process:
+    with running(server, log, os.environ | go_settings) as process:
         api = ApiServer(f"https://127.0.0.1:{port}", token)
         _wait_until_ready(api, process, log)
         yield api
@@ -162,7 +172,7 @@ def _wait_until_ready(api: ApiServer, process: subprocess.Popen[bytes], log: Pat
         return False
 
     try:
-        wait_until(ready, "it is ready")
+        wait_until(ready, "it is ready", pause=0.2)
     except AssertionError as error:
         tail = "\n".join(log.read_text(errors="replace").splitlines()[-20:])
         raise AssertionError(f"kube-apiserver: {error}\n{tail}") from error

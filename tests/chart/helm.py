@@ -13,6 +13,7 @@ from typing import Any
 import yaml
 
 from tests.chart.crd import ROOT
+from tests.programs import GO_SETTINGS
 
 CHART = ROOT / "charts" / "agent-world"
 RELEASE, NAMESPACE = "r", "agents"
@@ -35,7 +36,7 @@ class Helm:
     def run(self, *words: str, kubeconfig: Path | None = None) -> subprocess.CompletedProcess[str]:
         """Run helm and return its result, also if it fails. It never sees the developer's cluster or settings."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("HELM_")}
-        environment["KUBECONFIG"] = str(kubeconfig or os.devnull)
+        environment |= GO_SETTINGS | {"KUBECONFIG": str(kubeconfig or os.devnull)}
         if kubeconfig is not None:
             environment["KUBECACHEDIR"] = str(kubeconfig.parent / "helm-cache")
         return subprocess.run(

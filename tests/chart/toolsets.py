@@ -15,11 +15,11 @@ find_toolsets = cache(kubernetes_tools.find_toolsets)
 
 
 def toolset_parameters(*first_marks: pytest.MarkDecorator) -> list[Any]:
-    """Return one fixture parameter per toolset. The first has the given marks, and the second is slow."""
+    """Return one fixture parameter per toolset. The first has the given marks, and the second is long."""
     first, *others = find_toolsets()
     return [
         pytest.param(first, id=first.label, marks=first_marks),
-        *(pytest.param(toolset, id=toolset.label, marks=pytest.mark.slow) for toolset in others),
+        *(pytest.param(toolset, id=toolset.label, marks=pytest.mark.long) for toolset in others),
     ]
 
 

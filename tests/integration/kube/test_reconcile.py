@@ -58,7 +58,7 @@ class Operator:
             return condition()
 
         try:
-            wait_until(is_met, description)
+            wait_until(is_met, description, pause=0.2)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.log.read_text()[-4000:]}") from error
 
@@ -136,9 +136,8 @@ def operator(toolset: Toolset, kubernetes: Kubernetes, tmp_path_factory: pytest.
         yield Operator(process, log)
 
 
-@pytest.fixture
-def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
-    """The example World after the operator has created its pods, in a new namespace with restricted Pod Security."""
+def create_world(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+    """Create the example World in a new namespace with restricted Pod Security, and wait for its pods."""
     namespace = Namespace(kubernetes.api, f"worlds-{next(_namespace_numbers)}")
     metadata = {"name": namespace.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
     answer = kubernetes.api.call("POST", "/api/v1/namespaces", {"metadata": metadata})
@@ -149,7 +148,19 @@ def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
     return namespace
 
 
-def test_a_world_gets_validators_keys_leases_volumes_and_pods(aurora: Namespace, operator: Operator) -> None:
+@pytest.fixture
+def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+    """A World that the test may change."""
+    return create_world(kubernetes, operator)
+
+
+@pytest.fixture(scope="module")
+def shared(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+    """One World for all tests that only read."""
+    return create_world(kubernetes, operator)
+
+
+def test_a_world_gets_validators_keys_leases_volumes_and_pods(shared: Namespace, operator: Operator) -> None:
     expected = {
         "Validator": VALIDATORS,
         "MembershipKey": KEYS,
@@ -159,28 +170,28 @@ def test_a_world_gets_validators_keys_leases_volumes_and_pods(aurora: Namespace,
         "Deployment": ["aurora-gateway"],
     }
     for kind, names in expected.items():
-        operator.wait_until(lambda kind=kind, names=names: set(names) <= set(aurora.objects(kind)), f"{kind} {names}")
+        operator.wait_until(lambda kind=kind, names=names: set(names) <= set(shared.objects(kind)), f"{kind} {names}")
 
-    claims = aurora.objects("PersistentVolumeClaim")
+    claims = shared.objects("PersistentVolumeClaim")
     mounted_claims = [
         volume["persistentVolumeClaim"]["claimName"]
-        for pod in aurora.objects("Pod").values()
+        for pod in shared.objects("Pod").values()
         for volume in pod["spec"]["volumes"]
         if "persistentVolumeClaim" in volume
     ]
     assert sorted(mounted_claims) == sorted(claims)
     assert len(claims) == len(VALIDATORS)
-    world_uid = aurora.world()["metadata"]["uid"]
-    for validator in aurora.objects("Validator").values():
+    world_uid = shared.world()["metadata"]["uid"]
+    for validator in shared.objects("Validator").values():
         assert [owner["uid"] for owner in validator["metadata"]["ownerReferences"]] == [world_uid]
 
 
-def test_each_key_reports_the_private_key_in_its_secret(aurora: Namespace, operator: Operator) -> None:
+def test_each_key_reports_the_private_key_in_its_secret(shared: Namespace, operator: Operator) -> None:
     def active_key_ids() -> dict[str, str | None]:
-        return {name: key.get("status", {}).get("activeKeyId") for name, key in aurora.objects("MembershipKey").items()}
+        return {name: key.get("status", {}).get("activeKeyId") for name, key in shared.objects("MembershipKey").items()}
 
     operator.wait_until(lambda: all(active_key_ids().values()), "an active key in every MembershipKey")
-    secrets = aurora.objects("Secret")
+    secrets = shared.objects("Secret")
     stored_key_ids = {
         name: Ed25519Signer.from_pem(base64.b64decode(secrets[f"{name}-g1"]["data"]["private.pem"])).key_id
         for name in KEYS
@@ -189,10 +200,10 @@ def test_each_key_reports_the_private_key_in_its_secret(aurora: Namespace, opera
     assert len(set(stored_key_ids.values())) == len(KEYS)
 
 
-def test_a_world_whose_pods_do_not_run_is_not_ready(aurora: Namespace, operator: Operator) -> None:
-    operator.wait_until(lambda: "validators" in aurora.world()["status"], "the number of ready validators")
-    assert aurora.world()["status"]["validators"]["summary"] == "0/4"
-    assert aurora.condition("Ready")["status"] == "False"
+def test_a_world_whose_pods_do_not_run_is_not_ready(shared: Namespace, operator: Operator) -> None:
+    operator.wait_until(lambda: "validators" in shared.world()["status"], "the number of ready validators")
+    assert shared.world()["status"]["validators"]["summary"] == "0/4"
+    assert shared.condition("Ready")["status"] == "False"
 
 
 def test_deleted_children_are_recreated(aurora: Namespace, operator: Operator) -> None:
@@ -307,11 +318,11 @@ def test_edits_of_other_controllers_cause_no_work(aurora: Namespace, operator: O
     assert (gateway("Deployment")["template"], gateway("Ingress")["rules"]) == (template, rules)
 
 
-def test_helper_pods_are_admitted_like_the_nodes(aurora: Namespace) -> None:
+def test_helper_pods_are_admitted_like_the_nodes(shared: Namespace) -> None:
     for kind in HELPERS:
         pod = helper(kind, {**TEMPLATE, "priorityClassName": "system-cluster-critical"})
-        pod["metadata"] |= {"namespace": aurora.name, "ownerReferences": []}
-        answer = aurora.api.call("POST", KINDS["Pod"].path(aurora.name) + "?dryRun=All&fieldValidation=Strict", pod)
+        pod["metadata"] |= {"namespace": shared.name, "ownerReferences": []}
+        answer = shared.api.call("POST", KINDS["Pod"].path(shared.name) + "?dryRun=All&fieldValidation=Strict", pod)
         assert answer.code == 201, answer.message
 
 
@@ -343,7 +354,6 @@ def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespa
     operator.wait_until(lambda: not aurora.objects("HTTPRoute"), "the deletion of the HTTPRoute")
 
 
-@pytest.mark.slow
 async def test_a_service_account_token_names_one_agent(aurora: Namespace, operator: Operator, tmp_path: Path) -> None:
     def create_token(account: str, *audiences: str) -> str:
         if account not in aurora.objects("ServiceAccount"):
