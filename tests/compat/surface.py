@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-import importlib
+import functools
+import importlib.util
 import inspect
 import json
 import lzma
@@ -163,12 +164,18 @@ def _members(name: str, value: type) -> Forms:
     if dataclasses.is_dataclass(value):
         found = {each.name: None for each in dataclasses.fields(value)} | found
     for each in ours:
-        nodes = ast.walk(ast.parse(textwrap.dedent(inspect.getsource(each))))
-        written = [node for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
-        found = {node.attr: None for node in written if ast.unparse(node.value) == "self"} | found
+        found = dict.fromkeys(_instance_attributes(each)) | found
     for member in found:
         if not member.startswith("_"):
             yield f"{name}.{member}", _form(getattr(value, member, None))
+
+
+@functools.cache  # finding the source of a class parses its whole module
+def _instance_attributes(value: type) -> tuple[str, ...]:
+    """Return the attributes of ``self`` that the methods of a class assign."""
+    nodes = ast.walk(ast.parse(textwrap.dedent(inspect.getsource(value))))
+    written = [node for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
+    return tuple(node.attr for node in written if ast.unparse(node.value) == "self")
 
 
 def _form(value: Any) -> str:
@@ -204,14 +211,11 @@ def _commands() -> Forms:
     """Yield each CLI command with its allowed argument counts, and each flag with its allowed values."""
     import typer
 
-    import agentworld_cli as cli
-
-    for module in pkgutil.walk_packages(cli.__path__, "agentworld_cli."):
+    package = "agentworld_cli" if importlib.util.find_spec("agentworld_cli") else "agentworld_node.cli"  # up to 0.4.0
+    for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
         importlib.import_module(module.name)
-    from agentworld_cli import app
-
-    yield from _flags("agentworld", typer.main.get_command(app.app))
-    if plugin := getattr(sys.modules.get("agentworld_cli.kubectl.commands"), "plugin", None):
+    yield from _flags("agentworld", typer.main.get_command(sys.modules[f"{package}.app"].app))
+    if plugin := getattr(sys.modules.get(f"{package}.kubectl.commands"), "plugin", None):
         yield from _flags("kubectl agentworld", typer.main.get_command(plugin))
 
 

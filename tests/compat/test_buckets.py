@@ -15,11 +15,23 @@ import pytest
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5
-from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.buckets import SECRET, object_store, serving, write_manifests
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify
 
 SEGMENTS = "**/segments/**/*.gz"
 head_of = itemgetter("genesis_hash", "height", "block_hash", "state_root")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recording", [RELEASE_2, RELEASE_3], ids=lambda directory: directory.name)
+async def test_bucket_of_an_older_release_is_restored(recording: Path, tmp_path: Path) -> None:
+    extract(recording / "bucket.tar.xz", tmp_path)
+    port = free_port()
+    words = ("-f", write_manifests(tmp_path, port), "--identity", tmp_path / "identity.txt", "--data", tmp_path / "new")
+    with serving(tmp_path, port):
+        result = await run_cli("restore", *map(str, words), "-o", "json")
+    assert result.returncode == 0, result.stderr
+    assert head_of(json.loads(result.stdout)) == head_of(json.loads((tmp_path / "last.json").read_text()))
 
 
 @pytest.mark.slow

@@ -66,6 +66,8 @@ def run(words: list[str]) -> Ended:
     output, errors, code = io.StringIO(), io.StringIO(), 0
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(output), contextlib.redirect_stderr(errors):
         patch.setattr(sys, "argv", ["agentworld", *words])
+        if "--gateway" in words:  # this command addresses a closed port, and would retry for ten seconds
+            patch.setitem(GatewayClient.__init__.__kwdefaults__, "patience", 0.2)
         try:
             main()
         except SystemExit as ended:
@@ -79,8 +81,6 @@ def test_commands_and_routes_keep_their_flags_exit_codes_and_fields(
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
     # After an earlier test has used a bucket, commands exit through os._exit, which would end pytest with status 0.
     monkeypatch.setattr("os._exit", sys.exit)
-    # One command addresses a closed port, and would retry for ten seconds.
-    monkeypatch.setitem(GatewayClient.__init__.__kwdefaults__, "patience", 2.0)
     before = {item["command"]: item for item in json.loads((release / "commands.json").read_text())}
     broken = []
     found = observe(run, keys=relic.folder, archive=release / "export.tar", stopped=relic.stopped)
