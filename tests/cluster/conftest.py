@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,7 +25,8 @@ class Tool:
     environment: dict[str, str]
 
     def start(self, *words: str) -> subprocess.Popen[str]:
-        command = [str(TOOL), "--name", self.name, *words]
+        # The python3 on the PATH may be a version manager's shim, which takes longer to start than most commands run.
+        command = [sys.executable, "-S", str(TOOL), "--name", self.name, *words]
         pipe = subprocess.PIPE
         return subprocess.Popen(command, env={**os.environ, **self.environment}, stdout=pipe, stderr=pipe, text=True)
 
