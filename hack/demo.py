@@ -30,6 +30,13 @@ RULES = ("town.py", "looks.py")
 PORT = 8080
 START_SECONDS = 180.0
 STOP_SECONDS = 40.0
+COMPILE_RULES = """
+import pathlib, sys
+from agentworld_sandbox import WasmSandbox
+from agentworld_supervisor.module_files import build
+for name in sys.argv[1:]:
+    WasmSandbox.with_user_cache().check(build(pathlib.Path(name)).code, ())
+"""
 
 
 class DemoFailed(Exception):
@@ -80,10 +87,14 @@ def run_town(demo_dir: Path) -> bool:
     """
     if is_running(demo_dir / "world"):
         run("agentworld", "down")
-    if not Path("world.yaml").exists():
-        run("agentworld", "init", "town")
-    print_heading("Starting a town on this machine")
-    started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
+    # Fill the user's cache of machine code while the world starts. Otherwise each node would compile the rules later.
+    # If the rules have an error, `agentworld dev` reports it below.
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen([sys.executable, "-c", COMPILE_RULES, *RULES], stdout=quiet, stderr=quiet):
+        if not Path("world.yaml").exists():
+            run("agentworld", "init", "town")
+        print_heading("Starting a town on this machine")
+        started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
     gateway = os.environ["AGENTWORLD_GATEWAY"] = json.loads(started)["gateway"]
     # Deploy the rules before the agents start, because the agents' actions depend on them.
     rules = start("agentworld", "dev", *RULES, log="rules.log")
@@ -142,7 +153,7 @@ async def wait_for_keys(gateway: str, prefix: str, count: int, process: subproce
                 raise DemoFailed(f"the last command exited with code {process.returncode}")
             if time.monotonic() > deadline:
                 raise DemoFailed(f"timed out after {START_SECONDS:.0f} s waiting for state keys under {prefix}")
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(0.1)
 
 
 def stop_with_world(world: Path, process: subprocess.Popen[bytes]) -> None:
