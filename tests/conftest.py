@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +17,13 @@ import pytest
 
 from agentworld_core import native
 
-pytest_plugins = ["tests.passed_tests", "tests.rotation", "tests.text_snapshots", "tests.times"]
+pytest_plugins = [
+    "tests.passed_tests",
+    "tests.rotation",
+    "tests.shared_rewriting",
+    "tests.text_snapshots",
+    "tests.times",
+]
 
 TESTS = Path(__file__).parent
 
@@ -112,13 +119,15 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """For `make test`, do not import the files that cannot have a quick test, because they never name that marker."""
+    """For `make test`, do not import the files that cannot have a quick test."""
     is_test_file = collection_path.match("test_*.py") and TESTS in collection_path.parents
     if config.option.markexpr != "quick" or not is_test_file:
         return None
-    if collection_path.relative_to(TESTS).parts[0] in QUICK_BY_DEFAULT:
+    source = collection_path.read_text(encoding="utf-8")
+    is_all_slow = re.search(r"^pytestmark = .*pytest\.mark\.(slow|long)\b", source, flags=re.MULTILINE)
+    if collection_path.relative_to(TESTS).parts[0] in QUICK_BY_DEFAULT and not is_all_slow:
         return None
-    return None if "mark.quick" in collection_path.read_text(encoding="utf-8") else True
+    return None if "mark.quick" in source else True
 
 
 gc.disable()
