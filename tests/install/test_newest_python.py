@@ -111,8 +111,12 @@ def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2
     # Pin the tested versions, so that new upstream releases cannot break this test.
     pins = re.findall(r"^[\w.-]+==\S+", (ROOT / "requirements" / "dev.lock").read_text(), flags=re.MULTILINE)
     (tmp_path / "pins").write_text("\n".join(pins))
-    alone = functools.partial(run, PATH=str(tools), PIP_CONSTRAINT=str(tmp_path / "pins"), PYTHONPATH="")
-    alone("pip", "install", "--no-compile", "--only-binary", ":all:", f"{next(tmp_path.glob('*.whl'))}[node]")
+    alone = functools.partial(
+        run, PATH=str(tools), PIP_CONSTRAINT=str(tmp_path / "pins"), PIP_COMPILE="0", PYTHONPATH=""
+    )
+    # uv resolves the wheel's own requirements, and has them in its cache from the other environment.
+    install = ("hack/uv", "pip", "install", "--no-config", "--python", tools / "python", "--only-binary", ":all:")
+    run(*install, "--constraints", tmp_path / "pins", f"{next(tmp_path.glob('*.whl'))}[node]", VENV=sys.prefix)
     agentworld = functools.partial(alone, "agentworld", PYTHONPATH=str(Path(__file__).with_name("other_system")))
     older = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "older"}}
     (tmp_path / "older.json").write_text(json.dumps(older | {"spec": {"genesis": {"rules": 1}}}))
