@@ -22,6 +22,7 @@ from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
+from agentworld_client.source import WorldSource
 from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_client.util.input_files import read_file
 from agentworld_core.dataclass import dataclass
@@ -172,6 +173,18 @@ async def open_bucket(
             BucketSource(objects, genesis_id),
             dataclasses.replace(store, secret_ref=SecretName(name=secret_name) if secret_name else None),
         )
+
+
+@asynccontextmanager
+async def open_bucket_source(
+    url: str | None, files: list[Path] | None, *, region: str, genesis_hash: str | None, up_to: int | None
+) -> AsyncIterator[WorldSource]:
+    """Open the bucket at ``url``, or else that of the World in ``files``, which may also hold the credentials.
+
+    With ``up_to``, damage to the blocks after that height does not matter.
+    """
+    async with open_bucket(url, documents_in(files or []), region=region, genesis_hash=genesis_hash) as (source, _):
+        yield source.ending_at(up_to) if up_to else source
 
 
 async def _warn_if_bucket_grew(source: BucketSource, restore_plan: RestorePlan) -> None:

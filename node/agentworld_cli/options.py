@@ -134,6 +134,12 @@ CredentialFiles = Annotated[
     list[Path] | None,
     typer.Option("--file", "-f", metavar="FILE", help="Manifest of the Secret with the bucket's credentials."),
 ]
+RunningWorld = Annotated[
+    str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
+]
+ListenPort = Annotated[
+    int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
+]
 Region = Annotated[str, typer.Option("--region", help="Region of the bucket, if its URL does not include it.")]
 
 

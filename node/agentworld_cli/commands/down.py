@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
-
-import typer
 
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
-from agentworld_cli.options import Data
+from agentworld_cli.options import Data, RunningWorld
 from agentworld_supervisor.processes import last_line
 from agentworld_supervisor.waiting import stop_world
 
 
 @command(app)
 async def down(
-    world: Annotated[
-        str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
-    ] = None,
+    world: RunningWorld = None,
     data: Data = None,
 ) -> Answer:
     """Stop a world that runs on this machine.

@@ -27,7 +27,6 @@ from agentworld_cli.options import (
 from agentworld_cli.output import print_pairs
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox
-from agentworld_cli.world_sources import open_bucket_source
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
@@ -110,6 +109,8 @@ async def fork(
     if bucket is None:
         origin = open_source(source or gateway)
     else:
+        from agentworld_cli.bucket_restore import open_bucket_source  # slow to import
+
         origin = open_bucket_source(bucket, filename, region=region, genesis_hash=genesis_hash, up_to=height)
     with create_dir_atomically(world_dir) as staging_dir:
         async with origin as world_source:

@@ -13,7 +13,7 @@ from agentworld_cli.access_options import AccessFileOption, InternalPortOption
 from agentworld_cli.app import INTERRUPTED, Answer, app, command
 from agentworld_cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
 from agentworld_cli.formats import Output, print_json
-from agentworld_cli.options import NODE_DATA, OutputOption, parse_hash
+from agentworld_cli.options import NODE_DATA, ListenPort, OutputOption, parse_hash
 from agentworld_cli.output import console, errors, print_pairs
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
@@ -63,9 +63,7 @@ async def observe(
     host: Annotated[
         str, typer.Option("--host", help="Address to listen on. Use 0.0.0.0 for all interfaces.")
     ] = "127.0.0.1",
-    port: Annotated[
-        int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
-    ] = 0,
+    port: ListenPort = 0,
     replay: Annotated[
         bool, typer.Option("--replay", help="Replay every block from the genesis instead of starting from a snapshot.")
     ] = False,

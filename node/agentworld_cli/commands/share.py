@@ -20,7 +20,7 @@ from agentworld_cli.local.sharing import (
     share_world,
 )
 from agentworld_cli.local_worlds import only_running_world_dir, world_dir_by_name
-from agentworld_cli.options import Data, OutputOption
+from agentworld_cli.options import Data, OutputOption, RunningWorld
 from agentworld_cli.revoking import Revoke, finish_revocation, parse_revoked
 from agentworld_cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_core.errors import InvalidField, NotFound
@@ -37,9 +37,7 @@ _CERTIFICATE_HELP = "Only print the TLS certificate in PEM format, for clients t
 
 @command(app)
 async def share(
-    world: Annotated[
-        str | None, typer.Argument(help="The name of the world. Optional if only one world is running.")
-    ] = None,
+    world: RunningWorld = None,
     data: Data = None,
     players: Players = None,
     expires: Expires = None,

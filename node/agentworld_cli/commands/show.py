@@ -11,7 +11,7 @@ import typer
 from agentworld_cli.app import app, command
 from agentworld_cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
 from agentworld_cli.formats import Output, print_json, print_line
-from agentworld_cli.options import OutputOption
+from agentworld_cli.options import ListenPort, OutputOption
 from agentworld_core.errors import AgentWorldError
 
 
@@ -19,9 +19,7 @@ from agentworld_core.errors import AgentWorldError
 async def show(
     file: Annotated[Path, typer.Argument(help="An archive written by `agentworld export` or `World.export`.")],
     *,
-    port: Annotated[
-        int, typer.Option("--port", "-p", min=0, max=65535, help="Port to listen on. Use 0 for any free port.")
-    ] = 0,
+    port: ListenPort = 0,
     output: OutputOption = Output.table,
 ) -> None:
     """Serve an archive in the web UI until Ctrl-C.

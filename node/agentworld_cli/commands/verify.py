@@ -20,7 +20,6 @@ from agentworld_cli.options import (
 )
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox, print_verification_report
-from agentworld_cli.world_sources import open_bucket_source
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import BundleStore, Verifier
 
@@ -68,6 +67,8 @@ async def verify(
         raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
     # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
     if bucket is not None or filename or region or (source or "").startswith("s3://"):
+        from agentworld_cli.bucket_restore import open_bucket_source  # slow to import
+
         opening = open_bucket_source(bucket or source, filename, region=region, genesis_hash=genesis_hash, up_to=up_to)
     else:
         opening = open_source(source or gateway)

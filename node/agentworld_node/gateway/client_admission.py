@@ -43,7 +43,7 @@ from agentworld_node.gateway.key_changes import awaited_key_error, is_key_error
 from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.pool import ActionPool, BlockedActors
 from agentworld_node.metrics import Metrics
-from agentworld_node.util.aio import SMALL_BYTES
+from agentworld_node.util.aio import SMALL_BYTES, complete_future
 
 MAX_SHARING_ACTIONS = 16
 """A request with more actions does not share a round of the intake, because it would delay other clients."""
@@ -144,7 +144,7 @@ class ClientAdmission:
         therefore keep their order, and a client cannot gain turns by signing with many keys.
         """
         future: asyncio.Future[list[SubmitResult]] = asyncio.get_running_loop().create_future()
-        request = Request(actions, source, partial(_resolve, future), precheck, will_wait)
+        request = Request(actions, source, partial(complete_future, future), precheck, will_wait)
         if self._intake.is_running and _is_small(actions):
             self._intake.put(request)
             return await future
@@ -361,15 +361,6 @@ class ClientAdmission:
 
 def _is_small(actions: Sequence[ActionEnvelope]) -> bool:
     return len(actions) <= MAX_SHARING_ACTIONS and sum(len(action.payload_cbor) for action in actions) <= SMALL_BYTES
-
-
-def _resolve(future: asyncio.Future[list[SubmitResult]], outcome: list[SubmitResult] | Exception) -> None:
-    if future.done():  # the caller was canceled
-        return
-    if isinstance(outcome, Exception):
-        future.set_exception(outcome)
-    else:
-        future.set_result(outcome)
 
 
 def stopping_error() -> NotAvailable:

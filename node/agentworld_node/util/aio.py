@@ -72,3 +72,13 @@ class Spawner:
             self._tasks.create_task(work, name=name)
         except RuntimeError:  # the group is shutting down; TaskGroup has no way to check that beforehand
             work.close()
+
+
+def complete_future(future: asyncio.Future[Any], outcome: object) -> None:
+    """Complete a future with a result or an exception, unless it is already done."""
+    if future.done():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)

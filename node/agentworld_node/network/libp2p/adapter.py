@@ -38,6 +38,7 @@ from agentworld_node.network.libp2p.kademlia import Kademlia
 from agentworld_node.network.libp2p.swarm import ANY_PEER, create_swarm, tcp_multiaddr
 from agentworld_node.network.libp2p.trio_bridge import TrioBridge
 from agentworld_node.network.stream import PING_AFTER_SECONDS, REQUEST_KINDS, RESPONSE_KINDS, Stream
+from agentworld_node.util.aio import complete_future
 
 logger = logging.getLogger(__name__)
 
@@ -243,7 +244,7 @@ class Libp2pAdapter:
             except Exception as error:  # A failed operation must not crash the session.
                 logger.debug("a libp2p operation failed: %r", error, exc_info=True)
             finally:
-                self.bridge.to_asyncio(_complete_future, future, outcome)
+                self.bridge.to_asyncio(complete_future, future, outcome)
 
         if not self._post(lambda session: session.start_soon(run, session)):
             return default
@@ -262,7 +263,7 @@ class Libp2pAdapter:
                     trio.run(self._run_session)
                 except Exception as error:
                     if not self._ready.done():
-                        self.bridge.to_asyncio(_complete_future, self._ready, error)
+                        self.bridge.to_asyncio(complete_future, self._ready, error)
                         return
                     self.bridge.add("host_failures")
                     logger.exception("the libp2p host crashed; restarting it")
@@ -275,7 +276,7 @@ class Libp2pAdapter:
 
         def on_started() -> None:
             self.bridge.token, self._session = trio.lowlevel.current_trio_token(), session
-            self.bridge.to_asyncio(_complete_future, self._ready, None)
+            self.bridge.to_asyncio(complete_future, self._ready, None)
             if self._stopping.is_set():
                 session.stop()
 
@@ -284,16 +285,6 @@ class Libp2pAdapter:
         finally:
             self._session = self.bridge.token = None
             self.bridge.to_asyncio(self._disconnect_all)
-
-
-def _complete_future(future: asyncio.Future[Any], outcome: object) -> None:
-    """Complete a future with a result or an exception, unless it is already done."""
-    if future.done():
-        return
-    if isinstance(outcome, Exception):
-        future.set_exception(outcome)
-    else:
-        future.set_result(outcome)
 
 
 class Session:
