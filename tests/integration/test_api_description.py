@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 from typer._completion_shared import get_completion_script
 
 from agentworld_sandbox.scripts import build_script
@@ -44,7 +45,14 @@ async def harbour(folder: Path) -> AsyncIterator[str]:
         yield str((await local.up()).gateway)
 
 
-@pytest.mark.parametrize("browser", [Chromium, Firefox])
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
+    """The gateway of one harbour for all tests that neither count its blocks nor change its rules."""
+    async with harbour(tmp_path_factory.mktemp("harbour")) as url:
+        yield url
+
+
+@pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_page_builds_action_forms_from_the_description(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, harbour(tmp_path) as gateway:
 
@@ -99,7 +107,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, shell: str) -> None:
+async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, gateway: str, shell: str) -> None:
     if missing := provide({shell: shell}):
         pytest.skip(missing)
     (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{PATIENT}; {MAIN}" "$@"\n')
@@ -109,31 +117,30 @@ async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, s
     ours, theirs = pty.openpty()
     os.set_blocking(ours, False)
     typed = tmp_path / "typed"
-    async with harbour(tmp_path) as gateway:
-        process = await asyncio.create_subprocess_exec(
-            *("setsid", "--ctty", shell, {"bash": "--norc", "zsh": "-f", "fish": "--no-config"}[shell]),
-            **dict.fromkeys(("stdin", "stdout", "stderr"), theirs),
-            cwd=tmp_path,
-            env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path), "TERM": "vt100"},
-        )
+    process = await asyncio.create_subprocess_exec(
+        *("setsid", "--ctty", shell, {"bash": "--norc", "zsh": "-f", "fish": "--no-config"}[shell]),
+        **dict.fromkeys(("stdin", "stdout", "stderr"), theirs),
+        cwd=tmp_path,
+        env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path), "TERM": "vt100"},
+    )
 
-        async def has_run() -> str | None:
-            with contextlib.suppress(BlockingIOError):
-                print(os.read(ours, 65536))
-            return (typed.exists() and typed.read_text()) or None
+    async def has_run() -> str | None:
+        with contextlib.suppress(BlockingIOError):
+            print(os.read(ours, 65536))
+        return (typed.exists() and typed.read_text()) or None
 
-        try:
-            os.write(ours, b"source completion; echo ready > typed\n")
-            await until(has_run, "the shell has started")
-            typed.unlink()
-            keys = "harbour.f\tne\t3 harbour.sa\tto=s\tsl\tt\t"
-            os.write(ours, f"agentworld submit -g {gateway} {keys} > typed\x01echo \n".encode())
-            line = await until(has_run, "the line is completed")
-        finally:
-            process.kill()
-            await process.wait()
-            os.close(ours)
-            os.close(theirs)
+    try:
+        os.write(ours, b"source completion; echo ready > typed\n")
+        await until(has_run, "the shell has started")
+        typed.unlink()
+        keys = "harbour.f\tne\t3 harbour.sa\tto=s\tsl\tt\t"
+        os.write(ours, f"agentworld submit -g {gateway} {keys} > typed\x01echo \n".encode())
+        line = await until(has_run, "the line is completed")
+    finally:
+        process.kill()
+        await process.wait()
+        os.close(ours)
+        os.close(theirs)
     assert line.split()[4:] == ["harbour.fish", "nets=3", "harbour.sail", "to=south", "slow=true"]
     assert not (tmp_path / "sailed").exists()
 
@@ -150,7 +157,7 @@ def test_completion_silently_falls_back_to_builtin_actions_without_a_gateway(is_
     assert said.split() == ["agent.register", "agent.move"]
 
 
-async def test_generated_python_types_pass_mypy_and_work_against_a_world(tmp_path: Path) -> None:
+async def test_generated_python_types_pass_mypy_and_work_against_a_world(tmp_path: Path, gateway: str) -> None:
     (tmp_path / "ada.py").write_text(
         """import asyncio, sys
 from agentworld_client.agent import connect
@@ -173,10 +180,9 @@ async def main() -> None:
 asyncio.run(main())
 """
     )
-    async with harbour(tmp_path) as gateway:
-        text = await asyncio.to_thread(run, *AGENTWORLD, "types", "python", "-g", gateway)
-        (tmp_path / "harbour_types.py").write_text(text)
-        said = await asyncio.to_thread(run, sys.executable, "ada.py", gateway, cwd=tmp_path)
+    text = await asyncio.to_thread(run, *AGENTWORLD, "types", "python", "-g", gateway)
+    (tmp_path / "harbour_types.py").write_text(text)
+    said = await asyncio.to_thread(run, sys.executable, "ada.py", gateway, cwd=tmp_path)
     assert said == "{'harbour': ['south', 'Ida', False, ['bob'], None, {'salt': 1}, '7']}\n"
     mypy = (sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "ada.py", "harbour_types.py")
     run("env", f"MYPYPATH={ROOT / 'node'}", "sh", "-c", 'exec "$@" >&2', "-", *mypy, cwd=tmp_path)

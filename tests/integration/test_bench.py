@@ -13,6 +13,8 @@ from tests.bench.report import ROOT
 from tests.chart.toolsets import find_toolsets, require
 from tests.wan import network
 
+pytestmark = pytest.mark.long
+
 
 def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     assert main(["--quick", "--only", "memory,join,tls,mesa,study"], root=tmp_path) == 0

@@ -1,4 +1,4 @@
-"""Twenty players with tickets play through ``agentworld share`` while the gateway and the leader are killed in turn.
+"""Players with tickets play through ``agentworld share`` while the gateway and the leader are killed in turn.
 
 The honest players, in Python and TypeScript, start numbered steps at a steady pace without awaiting each.
 """
@@ -27,10 +27,7 @@ from tests.waiting import until
 
 pytestmark = needs_nodejs
 
-IN_PYTHON = [f"py-{number}" for number in range(9)]
-IN_TYPESCRIPT = [f"ts-{number}" for number in range(9)]
 CARELESS, GREEDY = "careless", "greedy"
-HONEST = [*IN_PYTHON, *IN_TYPESCRIPT, CARELESS]
 GATEWAY = "aurora-gateway-0"
 PACE_MS = 250
 MAX_OPEN_CALLS = 32
@@ -99,8 +96,8 @@ class Players:
             await me.register()
             self.started[name] = await self._keep_calling(lambda number: me.act("race.step", number=number))
 
-    async def play_in_typescript(self, folder: Path) -> None:
-        command = ("node", "--input-type=module", "--eval", PROGRAM, *(self.links[name] for name in IN_TYPESCRIPT))
+    async def play_in_typescript(self, names: list[str], folder: Path) -> None:
+        command = ("node", "--input-type=module", "--eval", PROGRAM, *(self.links[name] for name in names))
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(*command, cwd=folder, stdin=pipe, stdout=pipe)
         ending = asyncio.create_task(self.is_over.wait())
@@ -149,10 +146,10 @@ class Players:
 class Record:
     """The payloads of each player's actions in the ledger, as one validator reports them."""
 
-    def __init__(self, client: GatewayClient):
+    def __init__(self, client: GatewayClient, names: list[str]):
         self._client = client
         self._height = 0
-        self.payloads: dict[str, list[Any]] = {name: [] for name in (*HONEST, GREEDY)}
+        self.payloads: dict[str, list[Any]] = {name: [] for name in names}
 
     async def read(self) -> None:
         tip = (await self._client.status())["head"]["height"]
@@ -188,20 +185,23 @@ async def kill_and_await_restart(local: LocalWorld, node_id: str) -> None:
     await local.settled()
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("rounds", "per_language"), [(1, 2), pytest.param(5, 9, marks=pytest.mark.long)])
 async def test_every_honest_action_is_committed_once_and_in_order(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: int, per_language: int
 ) -> None:
+    in_python = [f"py-{number}" for number in range(per_language)]
+    in_typescript = [f"ts-{number}" for number in range(per_language)]
+    honest = [*in_python, *in_typescript, CARELESS]
     async with LocalWorld(tmp_path, *MANIFESTS) as local:
         await local.up()
         address = ("--at", f"127.0.0.1:{free_port()}")
-        players = Players(await share(local, *address, "--player", ",".join([*HONEST, GREEDY])))
+        players = Players(await share(local, *address, "--player", ",".join([*honest, GREEDY])))
         async with local.client() as client:
-            record = Record(client)
+            record = Record(client, [*honest, GREEDY])
             async with asyncio.TaskGroup() as programs:
-                for name in IN_PYTHON:
+                for name in in_python:
                     programs.create_task(players.play_in_python(name))
-                programs.create_task(players.play_in_typescript(tmp_path))
+                programs.create_task(players.play_in_typescript(in_typescript, tmp_path))
                 programs.create_task(players.play_with_two_tickets())
                 programs.create_task(players.play_greedily())
                 await record.wait_for_every_player()
@@ -220,7 +220,7 @@ async def test_every_honest_action_is_committed_once_and_in_order(
 
             head = await local.same_head([*local.validators(), GATEWAY])
             await record.read()
-        for name in HONEST:
+        for name in honest:
             assert record.payloads[name] == [{"number": number} for number in range(players.started[name])], name
 
         # The restarted gateway still refuses the leaked ticket.

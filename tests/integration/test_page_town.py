@@ -90,7 +90,7 @@ async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") ->
     await until(lambda: seen.run(script), f"the map has {texts} {colour}, and not {lacks!r}")
 
 
-@pytest.mark.parametrize("browser", [Chromium, Firefox])
+@pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
         state = await local.up()

@@ -152,7 +152,7 @@ async def test_time_control_rejects_foreign_origins_and_invalid_requests(tmp_pat
     assert (nowhere.returncode, "on this machine" in nowhere.stderr) == (1, True), nowhere.stderr
 
 
-@pytest.mark.parametrize("browser", [Chromium, Firefox])
+@pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, inn(tmp_path) as local:
         gateway = (await local.up()).gateway
