@@ -106,7 +106,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
     ]
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+@pytest.mark.parametrize("shell", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)])
 async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, gateway: str, shell: str) -> None:
     if missing := provide({shell: shell}):
         pytest.skip(missing)
