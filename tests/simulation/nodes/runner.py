@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import logging
 import random
 import tempfile
@@ -13,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core import native, signing
 from agentworld_node import node as whole_node
 from agentworld_node.alerts import delivery
 from agentworld_node.lease import loop as lease_loop
@@ -101,18 +99,11 @@ def capture_tracebacks() -> Iterator[Tracebacks]:
         root.setLevel(level)
 
 
-def _memoize_signature_checks(patch: pytest.MonkeyPatch) -> None:
-    """Verify a signature once, instead of once for each node."""
-    verifier = functools.lru_cache(20_000)(signing._fast_verifier(native.library) or signing.openssl_accepts)
-    patch.setattr(signing, "_fast_verifier", lambda _library: verifier)
-
-
 async def _run(world_of: Callable[[], World], patch: pytest.MonkeyPatch, tracebacks: Tracebacks) -> World:
     world = tracebacks.world = world_of()
     patch.setattr(lease_loop, "FileLeaseStore", world.alerts.store_at)
     patch.setattr(whole_node, "TASK_LEASE_TIMINGS", TASK_LEASE)
     patch.setattr(delivery, "create_sinks", world.alerts.create_sinks)
-    _memoize_signature_checks(patch)
     install_sizes(patch, offers=world.scenario.offers, busy=world.scenario.busy)
     if not world.scenario.dispute:
         forbid_disputes(world, patch)
