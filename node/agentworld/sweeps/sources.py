@@ -22,15 +22,7 @@ from typing import Any
 from agentworld.sweeps.inputs import UNKNOWN, Inputs, hash_file, hash_text
 from agentworld.values import alone
 
-OUR_PACKAGES = (
-    "agentworld",
-    "agentworld_client",
-    "agentworld_core",
-    "agentworld_node",
-    "agentworld_cli",
-    "agentworld_supervisor",
-    "agentworld_sandbox",
-)
+OUR_PACKAGES = ("agentworld", "agentworld_client", "agentworld_core", "agentworld_node", "agentworld_sandbox")
 MAIN_MODULES = ("__main__", "__mp_main__")
 _MAIN_TESTS = ("__name__ == '__main__'", "'__main__' == __name__")
 _START_TIME, _EARLY_MODULES = time.time(), frozenset(sys.modules)
