@@ -19,7 +19,9 @@ from typing import Any
 
 import yaml
 
+from localcluster.cli import provider_for
 from localcluster.processes import signal_process
+from localcluster.settings import folders
 from tests import readme, waiting
 from tests.e2e import kind_access
 from tests.e2e.api_reader import ApiReader, CommandFailed
@@ -85,6 +87,13 @@ class Cluster:
     def api(self) -> ApiReader:
         return ApiReader(_run([TOOL, "--name", self.name, "kubeconfig"]).strip())
 
+    @property
+    def kubectl_command(self) -> list[str]:
+        """The command that runs kubectl. Starting the cluster tool for each call would cost more than the call."""
+        paths = folders(self.name)
+        directory = os.path.dirname(provider_for(paths).program("kubectl"))
+        return ["env", f"KUBECONFIG={paths.kubeconfig}", f"PATH={directory}:{os.environ['PATH']}", "kubectl"]
+
     def disconnect(self) -> None:
         """Close the connection to the API server. The next read opens another."""
         if api := vars(self).pop("api", None):
@@ -133,7 +142,7 @@ class Cluster:
         tool = shlex.join([TOOL, "--name", self.name])
         setup = f"""
             cd {shlex.quote(str(REPOSITORY))}
-            kubectl() {{ {tool} kubectl --namespace {namespace} "$@"; }}
+            kubectl() {{ {shlex.join(self.kubectl_command)} --namespace {namespace} "$@"; }}
             helm() {{ {tool} helm "$@"; }}
         """
         return _run(["bash", "-euo", "pipefail", "-c", f"{setup}\n{commands}"])
@@ -151,7 +160,7 @@ class Cluster:
     def kubectl(self, *words: str, stdin: object = None) -> str:
         """Run kubectl, with ``stdin`` encoded as JSON, and return its output. Raise CommandFailed on an error."""
         text = None if stdin is None else json.dumps(stdin)
-        return _run([TOOL, "--name", self.name, "kubectl", *words], text)
+        return _run([*self.kubectl_command, *words], text)
 
     def operator_pods(self) -> list[Body]:
         return self.api.find("pods", SYSTEM, OPERATOR)
@@ -389,7 +398,7 @@ class RunningWorld:
 
         kubectl exits when a connection breaks, so tests that inject faults must use ``gateway_url`` instead.
         """
-        command = [TOOL, "--name", self.namespace.cluster.name, "kubectl", "-n", self.namespace.name, "port-forward"]
+        command = [*self.namespace.cluster.kubectl_command, "-n", self.namespace.name, "port-forward"]
         words = [*command, f"service/{self.name}-gateway", ":8080"]
         with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
             try:

@@ -8,14 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.e2e.kube import TOOL, Namespace
+from tests.e2e.kube import Namespace
 
 
 def run_plugin(namespace: Namespace, directory: Path, *words: str, text: str = "") -> str:
     """Run the plugin with no credentials but the cluster's kubeconfig and ``text`` as input, and return its output."""
     kubectl = directory / "kubectl"
-    command = shlex.join([TOOL, "--name", namespace.cluster.name, "kubectl"])
-    kubectl.write_text(f'#!/bin/sh\nPATH={shlex.quote(os.environ["PATH"])} exec {command} "$@"\n')
+    kubectl.write_text(f'#!/bin/sh\nexec {shlex.join(namespace.cluster.kubectl_command)} "$@"\n')
     kubectl.chmod(0o755)
     environment = {**os.environ, "PATH": f"{directory}:{os.environ['PATH']}"}
     arguments = [Path(sys.executable).with_name("kubectl-agentworld"), words[0], "-n", namespace.name, *words[1:]]

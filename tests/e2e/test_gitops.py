@@ -20,7 +20,7 @@ from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_control.modules import provenance
 from agentworld_core.errors import AgentWorldError
-from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, TOOL, Body, Cluster, Namespace, signal_pod, wait_until
+from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, Body, Cluster, Namespace, signal_pod, wait_until
 from tests.e2e.plugin import run_plugin
 from tests.e2e.town import HARVEST, MODULES, RULES, BackedUpTown, Town
 from tests.integration.buckets import serving
@@ -157,7 +157,7 @@ def wait_for_stored_build(town: Town, record: Body) -> None:
         f"/api/v1/namespaces/{record['namespace']}/secrets?watch=1&fieldSelector=metadata.name={record['name']}"
         f"&resourceVersion={record['resourceVersion']}&timeoutSeconds={TIMEOUT_SECONDS}"
     )
-    command = [TOOL, "--name", town.namespace.cluster.name, "kubectl", "get", "--raw", path]
+    command = [*town.namespace.cluster.kubectl_command, "get", "--raw", path]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as watch:
         assert watch.stdout is not None
         event = watch.stdout.readline()

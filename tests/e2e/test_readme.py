@@ -66,7 +66,8 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
         output = namespace.cluster.shell(command, namespace=namespace.name)
         return stable_values(output) == stable_values(shown)
 
-    wait_until(f"`{command}` to print, as in README.md:\n{shown}", matches, explain=lambda: f"it prints:\n{output}")
+    what = f"`{command}` to print, as in README.md:\n{shown}"
+    wait_until(what, matches, pause=1, explain=lambda: f"it prints:\n{output}")
     return output
 
 

@@ -170,13 +170,23 @@ def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: 
     aurora.wait_reasons("ValidatorJoined", "ValidatorLeft")
 
 
+@pytest.mark.long  # it waits minutes for the alert; tests/chart/test_outages.py checks a recording of the same outage
 @pytest.mark.timeout(1500)
-def test_world_alerts_without_power_and_can_be_deleted_adopted_and_removed_with_its_data(
-    namespace: Namespace, tmp_path: Path
-) -> None:
-    can_cut_power = namespace.cluster.provider == "local"
-    template = prepare_second_node(namespace.cluster) if can_cut_power else {}
-    pods = {"validators": {"replicas": 1, "template": template}, "gateway": {"template": template}}
+def test_world_alerts_without_power_and_recovers_with_its_actions(namespace: Namespace, tmp_path: Path) -> None:
+    if namespace.cluster.provider != "local":
+        pytest.skip("only the local provider can cut a node's power; run `make long` as root")
+    template = prepare_second_node(namespace.cluster)
+    namespace.apply(world("edge", validators={"replicas": 1, "template": template}, gateway={"template": template}))
+    edge = RunningWorld(namespace, "edge")
+    edge.wait_ready()
+    acknowledged = asyncio.run(act(edge.gateway_url(), 5))
+    assert_power_loss_raises_a_lasting_alert(edge, tmp_path)
+    asyncio.run(act(edge.gateway_url()))  # the gateway has the whole chain again when this action is committed
+    assert_each_once(edge.gateway_url(), acknowledged)
+
+
+def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace: Namespace) -> None:
+    pods = {"validators": {"replicas": 1}}
     manifest = world("brief", **pods)
     brief = RunningWorld(namespace, "brief")
     # A failed first installation is removed and retried, as Helm and Flux do it, and needs no annotation.
@@ -189,8 +199,6 @@ def test_world_alerts_without_power_and_can_be_deleted_adopted_and_removed_with_
     acknowledged = asyncio.run(act(brief.gateway_url(), 5))
     brief.wait("the operator knows of a block", lambda: brief.status["head"]["height"] > 0)
     genesis = brief.status["genesisHash"]
-    if can_cut_power:
-        assert_power_loss_raises_a_lasting_alert(brief, tmp_path)
     namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     kinds = "aw,awv,awk,pods,services,deployments,leases,roles,rolebindings,serviceaccounts,pdb,netpol"
 
