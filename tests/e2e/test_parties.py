@@ -20,6 +20,7 @@ from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties
 from tests.integration.blackbox.machines import run
+from tests.integration.fork_server import ForkServer
 
 NAME = "uni"
 NODE_PORT = 30_041
@@ -46,6 +47,7 @@ class Host(parties.Host):
         place = f"/proc/{first.pid}/ns"
         inside = (f"--net={place}/net", f"--mount={place}/mnt", f"--pid={place}/pid_for_children")
         self._there = ("nsenter", *inside, f"--wd={self.folder}")
+        self._fork_server = ForkServer(*self._there)
         bridge = json.loads(subprocess.check_output(["ip", "-json", "route", "get", node_ip]))[0]["dev"]
         run("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(first.pid))
         stack.callback(run, "ip", "link", "delete", cable)
@@ -148,10 +150,10 @@ class SharedWorld:
 
         async def at(host: Host, *where: str) -> None:
             async def has_all() -> bool:
-                now, _ = await host.ended(await host.start("events", "agent.registered", *where, "-o", "json"))
+                now = await host.prints("events", "agent.registered", *where, "-o", "json")
                 return {json.loads(line)["agent_id"] for line in now.splitlines()} >= {*self.agents}
 
-            await parties.until(has_all, f"{host.name} {where} has all agents")
+            await parties.until(has_all, f"{host.name} {where} has all agents", pause=parties.PAUSE_SECONDS)
             await host.does("verify", "--replay", *where, "--genesis-hash", self.invitation["genesis_hash"])
 
         async def everywhere() -> None:
