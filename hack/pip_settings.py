@@ -73,7 +73,7 @@ def main(arguments: list[str]) -> None:
     uses_index = arguments[:2] in (["pip", "install"], ["pip", "compile"], ["pip", "sync"])
     if uses_index and settings.get("no-index", "").lower() in TRUE_WORDS:
         arguments = [*arguments, "--no-index"]  # uv has no variable for it
-    uv = Path(sys.executable).with_name("uv")
+    uv = str(Path(sys.executable).with_name("uv"))
     os.execve(uv, [uv, *arguments], os.environ | build_environment(settings))  # noqa: S606 - needs no shell
 
 
