@@ -10,6 +10,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
@@ -120,10 +121,8 @@ def ada(tmp_path: Path) -> tuple[str, ...]:
 
 def disable_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable the gateway client's retries, so that commands fail immediately."""
-    make = gateway_module.GatewayClient.__init__
-    monkeypatch.setattr(
-        gateway_module.GatewayClient, "__init__", lambda self, url: make(self, url, patience=0, request_timeout=5)
-    )
+    impatient = partialmethod(gateway_module.GatewayClient.__init__, patience=0, request_timeout=5)
+    monkeypatch.setattr(gateway_module.GatewayClient, "__init__", impatient)
 
 
 def lines(result: Result) -> list[Any]:
