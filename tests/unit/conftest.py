@@ -14,17 +14,20 @@ import typer.main
 from typer.core import TyperGroup
 
 from agentworld_cli.registry import MODULES
+from agentworld_node.storage.filesystem import FileSystem
 from tests.unit import quick_compiler
 from tests.unit.virtual import VirtualLoop
 
 
 # These patches end with each module, because the same process may continue with tests from other directories.
 @pytest.fixture(scope="module", autouse=True)
-def no_waiting_for_the_disk() -> Iterator[None]:
+def no_waiting_for_the_disk(request: pytest.FixtureRequest) -> Iterator[None]:
     """Disable fsync for speed. Durability is tested with ``CrashDisk``, since a real disk loses nothing in a test."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("fsync", "fdatasync"):
             patch.setattr(os, name, lambda _descriptor: None, raising=False)
+        if request.path.parent.name != "storage":  # those tests check the settings of SQLite
+            patch.setattr(FileSystem, "synchronous", "OFF")
         patch.delattr(fcntl, "F_FULLFSYNC", raising=False)
         yield
 

@@ -193,9 +193,8 @@ class KillAfterWrites:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
 def test_a_migration_resumes_after_a_kill_at_any_write(
-    copied: Callable[[str], Path], kept: dict[str, Path], name: str, monkeypatch: pytest.MonkeyPatch
+    copied: Callable[[str], Path], kept: dict[str, Path], name: str
 ) -> None:
-    monkeypatch.setattr(FileSystem, "synchronous", "OFF")  # a kill, unlike a power cut, loses no unsynced write
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
         expected = contents(world) | {"votes": votes.above(0)}
     folder = copied(name)
