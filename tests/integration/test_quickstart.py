@@ -45,8 +45,8 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
             result = await run_fresh_cli(*command)
             assert result.returncode == 0, result.stderr
 
-        anew = await run_fresh_cli("reset", "--yes")
-        assert anew.returncode == 0, anew.stderr
+        reset = await run_fresh_cli("reset", "--yes")
+        assert reset.returncode == 0, reset.stderr
         assert not (await json_of("list"))[0]["running"]
         stopped = await run_fresh_cli("head")
         assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
