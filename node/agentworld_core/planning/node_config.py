@@ -18,6 +18,7 @@ from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSp
 from agentworld_core.manifests.fields import (
     InvalidManifest,
     as_manifest,
+    boolean,
     camel_case,
     choice,
     duration,
@@ -129,6 +130,20 @@ class Renewal:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Instance:
+    """The nodes that one control plane runs, as opposed to a copy of them that has the same keys.
+
+    ``id`` has 32 hexadecimal digits. It survives restarts, and every restore or copy gets a new one. It is empty if an
+    earlier release or an administrator has configured the node. ``party`` is empty in a world without parties.
+    ``is_restored`` is whether the instance began as a restore or a copy of another one.
+    """
+
+    id: Annotated[str, text(32)] = ""
+    party: Annotated[str, text()] = ""
+    is_restored: Annotated[bool, boolean] = False
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeSettings:
     """The settings that the control plane writes to ``settings.json``, and that a running node reloads.
 
@@ -151,6 +166,7 @@ class NodeSettings:
     - ``renewal``: the new validator keys of a world that was restored without the old ones.
     - ``restored``: the bucket from which the world was restored, if that is not its own bucket, and the last valid
       height in it.
+    - ``instance``: what tells these nodes from a copy of them.
     """
 
     mempool: MempoolSpec = dataclasses.field(default_factory=MempoolSpec)
@@ -170,6 +186,7 @@ class NodeSettings:
     sealed: SealedKeys = SealedKeys()
     renewal: Renewal = Renewal()
     restored: RestoreSpec | None = None
+    instance: Instance = Instance()
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""
