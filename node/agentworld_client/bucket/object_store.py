@@ -112,6 +112,8 @@ class ObjectStore:
     def __init__(self, store: S3Store):
         self._store = store
         self._uploading_bytes = 0
+        self.before_write: Callable[[], Awaitable[None]] | None = None
+        """Awaited before each upload, which it can forbid by raising an error."""
 
     async def get(self, name: str, *, limit: int = MAX_BLOB_BYTES) -> bytes | None:
         """Return the content of an object, or None if it does not exist.
@@ -139,6 +141,8 @@ class ObjectStore:
 
     async def put(self, name: str, data: bytes) -> None:
         """Upload an object in a single request."""
+        if self.before_write is not None:
+            await self.before_write()
         upload = asyncio.ensure_future(self._store.put_async(name, data, use_multipart=False))
         self._uploading_bytes += len(data)
         waited_seconds = needed_seconds = 0.0
