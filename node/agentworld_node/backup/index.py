@@ -92,7 +92,7 @@ class BucketIndex:
 
         Raises DivergentHistory if the listed blocks differ from this node's blocks.
         """
-        self.tip = await self._count_rows()
+        self.tip = await self.count_rows()
         self.height = min(self.tip, self.ledger.height)
         if self.height:
             # Blocks form a hash chain, so if the last page that we share matches, all earlier pages match too.
@@ -110,7 +110,7 @@ class BucketIndex:
         # Nodes that shut down together may overwrite each other's page, so check it again after all have written.
         return [0.0, 2 * READ_BACK_DELAY_SECONDS]
 
-    async def _count_rows(self) -> int:
+    async def count_rows(self) -> int:
         """Return the height up to which the index pages have no gap."""
         genesis_hash, rows_in_full_pages = self.ledger.genesis_hash, 0
         pages = await self.store.sizes(f"{genesis_hash}/blocks")

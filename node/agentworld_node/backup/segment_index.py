@@ -1,4 +1,4 @@
-"""Append blocks to a bucket as segments, and repair the segments that it has lost.
+"""Append blocks to a bucket as segments.
 
 Not every store has conditional writes, so an append has three steps:
 
@@ -12,37 +12,28 @@ A delayed write can set the head back, but only to a block of the same chain. Re
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import itertools
 import logging
-import random
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Sequence
 
 from agentworld_client.bucket.layout import (
     PAGE_ROWS,
-    PAGES_PER_FOLDER,
     Head,
     SegmentName,
     encode_head,
-    first_on_page,
     head_name,
-    parse_segment_names,
-    segment_folder,
 )
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import NotAvailable, NotFound, StateMismatch
+from agentworld_core.errors import NotAvailable
 from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex, divergence_error
 from agentworld_node.backup.schedule import Turn
+from agentworld_node.backup.segment_scan import SegmentScan
 from agentworld_node.backup.segment_writer import SegmentWriter, find_gaps
-from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 
 log = logging.getLogger(__name__)
 
 # Some stores accept only one write per second to an object, so a node that catches up writes the head less often.
 MAX_SEGMENTS_PER_HEAD = 16
-MAX_SCANNED_BLOCKS = 256
 
 
 @dataclass(eq=False, kw_only=True)
@@ -55,7 +46,6 @@ class SegmentIndex(BucketIndex):
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
         self._has_head = False
         self._seen_head: Head | None = None
-        self._scans = itertools.count(random.randrange(2**32))  # noqa: S311 - not used for security
 
     def _new_reader(self) -> SegmentReader:
         return SegmentReader(self.store, self.ledger.genesis_hash)
@@ -173,71 +163,7 @@ class SegmentIndex(BucketIndex):
             if name.first > confirmed or not self._differs(confirmed, await reader.block_id_in(name, confirmed)):
                 raise divergence_error(f"in {name.relative_path}")
 
-    async def scan(self) -> AsyncIterator[None]:
-        """Upload lost objects again, and yield between the steps.
-
-        To keep the cost constant, one scan covers the newest folder of 1,000 pages, and one other folder in turn.
-        Blocks that only the index pages list are in no segment either, so this also repacks them.
-        """
+    def scan(self) -> AsyncIterator[None]:
+        """Upload lost objects again, and yield between the steps."""
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)  # it forgets the uploaded blobs
-        await self._writer.write_documents()
-        through, span = self.height, PAGES_PER_FOLDER * PAGE_ROWS
-        folders = range(1, max(1, through) + 1, span)
-        suspect = self.first_missing or folders[next(self._scans) % len(folders)]
-        missing = list[range]()
-        for first in sorted({suspect - (suspect - 1) % span, folders[-1]}):
-            async for gap in self._scan_folder(first, min(through, first + span - 1)):
-                missing += [gap] if gap else []
-                yield
-        if missing:
-            listed = await self._count_rows()
-            missing = [range(max(gap.start, listed + 1), gap.stop) for gap in missing]
-        if not self.needs_scan:  # otherwise an append has found another gap meanwhile
-            self.first_missing = min((gap.start for gap in missing if gap), default=0)
-        snapshot_height = through - through % self.ledger.genesis.parameters.snapshot_interval
-        if snapshot_height >= self.ledger.first_height:
-            with _skipping_lost_blocks():
-                await self._writer.write_separate_blobs(snapshot_height)
-
-    async def _scan_folder(self, first: int, last: int) -> AsyncIterator[range]:
-        """Repair the heights of one folder of pages. Yield after each step the heights that it could not repair."""
-        folder = f"{self.ledger.genesis_hash}/{segment_folder(first).rpartition('/')[0]}"
-        sizes = await self.store.sizes(folder)
-        names = await asyncio.to_thread(lambda: self._writer.without_foreign(parse_segment_names(sizes)))
-        for gap in find_gaps(names, first, last):
-            local = range(max(gap.start, self.ledger.first_height), gap.stop)
-            yield range(gap.start, min(local.start, gap.stop))
-            for page in range(first_on_page(local.start), local.stop, PAGE_ROWS) if local else ():
-                unrepaired = range(max(page, local.start), min(page + PAGE_ROWS, local.stop))
-                with _skipping_lost_blocks():
-                    await self._writer.fill_page(page, through=local[-1])
-                    unrepaired = range(0)
-                yield unrepaired
-        names = [name for name in names if self.ledger.first_height <= name.first and name.last <= last]
-        # A block that is too large for a segment is alone in it.
-        singles = [name.first for name in names if name.first == name.last]
-        for height in random.sample(singles, min(len(singles), MAX_SCANNED_BLOCKS)):
-            with _skipping_lost_blocks():
-                await self._writer.write_separate_blobs(height)
-            yield range(0)
-        if names:
-            await self._replace_if_damaged(names[0])  # every restore starts by reading the last segment
-
-    async def _replace_if_damaged(self, name: SegmentName) -> None:
-        try:
-            await self._new_reader().read(name)
-        except UNREADABLE as error:
-            log.warning("uploading a segment again: %s", error)
-            with _skipping_lost_blocks():
-                first = name.first
-                while first <= name.last:
-                    first = (await self._writer.write(first, name.last)).last + 1
-
-
-@contextlib.contextmanager
-def _skipping_lost_blocks() -> Iterator[None]:
-    """Let the scan continue if a local block is damaged, or has just been pruned."""
-    try:
-        yield
-    except (BlobNotFound, BlobCorrupt, NotFound, StateMismatch) as error:
-        log.warning("the scan of the bucket skips a block: %s", error)
+        return SegmentScan(self, self._writer).run()
