@@ -272,24 +272,24 @@ class BucketSource:
 
     async def directories(self) -> list[Directory]:
         """Return all membership directories in epoch order, starting with the one in the genesis."""
-        signed = await self._documents("directories")
+        signed = await self.documents("directories")
         return [(await self.genesis()).directory, *(decode(Directory, data) for data in signed.values())]
 
     async def revocations(self) -> Revocations:
         """Return the key revocations that nodes have uploaded, sorted by key id."""
-        revocations = [decode(Revocation, data) for data in (await self._documents("revocations")).values()]
+        revocations = [decode(Revocation, data) for data in (await self.documents("revocations")).values()]
         return Revocations((await self.genesis()).world_id, tuple(sorted(revocations, key=lambda item: item.key_id)))
 
     async def sealed_keys(self) -> Sequence[bytes]:
         """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
-        return list(reversed((await self._documents("keys")).values()))
+        return list(reversed((await self.documents("keys")).values()))
 
     async def _list(self, folder: str) -> list[str]:
         """Return the names of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
         names = await self._store.sizes(f"{self.genesis_hash}/{folder}")
         return [name for name in names if _OWN_NAME.fullmatch(name.rpartition("/")[2])]
 
-    async def _documents(self, folder: str) -> dict[str, bytes]:
+    async def documents(self, folder: str) -> dict[str, bytes]:
         """Download the objects under one of the world's prefixes, and return them by name, oldest first.
 
         If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
