@@ -11,7 +11,7 @@ from agentworld_client.credentials import Endpoint
 from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
-from agentworld_core.planning.node_config import NodeConfig
+from agentworld_core.planning.node_config import Instance, NodeConfig
 from agentworld_core.planning.topology import (
     NodePlan,
     Topology,
@@ -56,6 +56,7 @@ class Fleet:
         self._has_tls = False
         self._internal_ports: dict[str, int] = {}  # of the nodes that were started with protection
         self._remote_peers: list[dict[str, object]] = []
+        self.instance = Instance()
 
     @property
     def configs(self) -> tuple[NodeConfig, ...]:
@@ -145,7 +146,7 @@ class Fleet:
         for node_id in self._processes:  # recreates a deleted record, without which the node would be unreachable
             self._world_dir.save_internal_port(node_id, self._internal_ports.get(node_id))
         self._world_dir.save_entry_port(self._entry_port)
-        self._world_dir.save_settings(build_node_settings(topology))
+        self._world_dir.save_settings(dataclasses.replace(build_node_settings(topology), instance=self.instance))
         self._save()
 
     async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, postponed: Collection[str] = ()) -> bool:

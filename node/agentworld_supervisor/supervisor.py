@@ -48,6 +48,7 @@ from agentworld_supervisor.desired import ApplyResult, DesiredState, Outcome, me
 from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.former_worlds import check_may_create, check_nothing_to_restore
 from agentworld_supervisor.genesis_modules import load_genesis_modules
+from agentworld_supervisor.instance import claim_instance, renew_record
 from agentworld_supervisor.lockfile import (
     SupervisorLock,
     SupervisorRecord,
@@ -74,6 +75,7 @@ log = logging.getLogger(__name__)
 RECONCILE_INTERVAL_SECONDS = 1.0
 BUSY_RECONCILE_INTERVAL_SECONDS = 0.25
 COPY_CHECK_INTERVAL_SECONDS = 30.0
+INSTANCE_RENEWAL_INTERVAL_SECONDS = 30.0
 OUTPUT_FILE = "supervisor.out"
 """The file in the world directory that receives the output of a supervisor that runs in the background."""
 
@@ -110,6 +112,7 @@ class Supervisor:
         self._unknown_key_ids: tuple[str, ...] = ()
         self._copy_warnings: list[str] = []
         self._next_copy_check_at = 0.0
+        self._instance_renewed_at = time.monotonic()
         self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._world_dir.folder))
         self._fleet: Fleet | None = None
         self._share_links = ShareLinks(self._world_dir.folder, self.gateway_endpoint)
@@ -183,6 +186,7 @@ class Supervisor:
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
             fleet.check_entry_port()
+            fleet.instance = claim_instance(self._world_dir.folder, self._declared.topology().party)
             if self._load_stored_state(manifests) is None:
                 self._modules.forget_undeclared()  # A lost manifest must not deactivate its module.
             claim_stored_secrets(self._world_dir)
@@ -450,6 +454,7 @@ class Supervisor:
             await self._modules.close()
             await fleet.stop()
             if self._lock.is_held():
+                renew_record(self._world_dir.folder, fleet.instance)
                 remove_record(self._world_dir.folder)
                 self.time.delete_file()
             await self._poller.close()
@@ -457,7 +462,8 @@ class Supervisor:
     async def _check_world_dir(self, fleet: Fleet) -> None:
         """Raise WorldDirDeleted if the world directory has been deleted, moved or replaced.
 
-        If only single files are missing, recreate the lock file and the stored manifests.
+        If only single files are missing, recreate the lock file and the stored manifests. The record of the instance is
+        renewed regularly.
         """
         node_ids = [config.node_id for config in fleet.configs]
         if not self._lock.is_held() or not self._world_dir.has_required_files(node_ids):
@@ -467,6 +473,9 @@ class Supervisor:
             self._lock.check(self._world_dir.genesis_file)
             with contextlib.suppress(SystemRefused):  # the reconcile reports a full disk
                 self._world_dir.save_manifests(self._declared.manifests())
+        if time.monotonic() - self._instance_renewed_at >= INSTANCE_RENEWAL_INTERVAL_SECONDS:
+            self._instance_renewed_at = time.monotonic()
+            renew_record(self._world_dir.folder, fleet.instance)
 
     async def _reconcile(self, reconciler: WorldReconciler, fleet: Fleet) -> bool:
         """Run one reconcile, update ``state``, and return whether the next reconcile should follow soon.

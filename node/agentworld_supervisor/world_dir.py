@@ -13,6 +13,7 @@
     peers.json                    all nodes and their addresses
     gateway.json                  the port for clients
     settings.json                 the settings that all nodes reload while they run
+    instance.json                 the ID that tells this directory from its copies
     time.json                     whether the world is paused, and its speed
     share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
     secrets/                      the entries of the Secrets that the World refers to, readable only by the owner

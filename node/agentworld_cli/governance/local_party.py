@@ -29,6 +29,7 @@ from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.topology import Topology
 from agentworld_supervisor.desired import DesiredState, merge_manifests
 from agentworld_supervisor.files import write_file
+from agentworld_supervisor.instance import claim_instance
 from agentworld_supervisor.lockfile import SupervisorLock
 from agentworld_supervisor.manifests import parse_documents
 from agentworld_supervisor.world_dir import EDITABLE_MANIFESTS, WorldDir
@@ -123,6 +124,7 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
     lock = SupervisorLock(world_files.folder)
     lock.acquire()
     try:
+        claim_instance(world_files.folder, party.topology.party)
         world_files.save_manifests(manifests)
         world_files.create_initial_keys(party.topology)
         record_world(world_dir, "")
