@@ -115,7 +115,10 @@ class StatusReporter:
             storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete,
-            bucket_problem=node.bucket.pruning_problem or node.bucket.problem or restore_problem,
+            bucket_problem=node.bucket.ownership.problem
+            or node.bucket.pruning_problem
+            or node.bucket.problem
+            or restore_problem,
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,

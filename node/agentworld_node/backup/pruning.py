@@ -126,7 +126,7 @@ class Pruner:
         try:
             await self._check_and_prune()
         except ChecksumRequired:
-            self.bucket.checksum_required_spec = self.bucket.spec()  # the next attempt sends checksums
+            self.bucket.use_checksums(self.bucket.spec())
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
@@ -181,6 +181,8 @@ class Pruner:
 
     async def _adopt_pruned_pages(self, store: ObjectStore) -> None:
         """Record which blocks other nodes have verified and pruned, so that a new node does not fetch them."""
+        if self.bucket.ownership.standing is None:
+            return  # another copy of the world may have verified the last pages
         if self._is_missing_history():
             last_missing = self.ledger.first_height - 1
             pages = await count_pages(
@@ -188,6 +190,8 @@ class Pruner:
                 at_least=self.pruned.height // PAGE_ROWS,
                 at_most=math.ceil(last_missing / PAGE_ROWS),
             )
+            if (readable := self.bucket.last_readable_height) is not None:
+                pages = min(pages, readable // PAGE_ROWS)
             if (height := min(pages * PAGE_ROWS, last_missing)) > self.pruned.height:
                 self._sampled_spec = None
                 await self.ledger.retention.mark_archived(height)

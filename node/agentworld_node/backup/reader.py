@@ -112,7 +112,7 @@ class BucketReader:
     def configured_source(self) -> RestoreSpec:
         """Return the bucket to read from, as configured in the World manifest.
 
-        The result can also limit the height up to which blocks are read. The world's own bucket has no such limit.
+        The result can also limit the height up to which blocks are read.
         """
         return RestoreSpec(from_=self.settings.content.storage.object_store)
 
@@ -122,6 +122,11 @@ class BucketReader:
         Other nodes do not need the bucket, because they fetch missing data from the storage nodes.
         """
         return self.configured_source().from_ if self.ledger.retention.keeps_history else None
+
+    @property
+    def last_readable_height(self) -> int | None:
+        """The height after which the bucket's blocks are not those of this world, or None."""
+        return self.configured_source().height
 
     @property
     def secrets(self) -> Secrets:
@@ -174,7 +179,7 @@ class BucketReader:
         spec = self.spec()
         if spec is None or self.is_suspended:
             return None
-        up_to = self.configured_source().height
+        up_to = self.last_readable_height
         try:
             source = self._source.get(
                 (spec, self.ca_bundle, up_to),

@@ -2,6 +2,7 @@
 
 Every storage node uploads to the same bucket, without coordination. From protocol version 6 on, it writes segments
 (``segment_index``) when they are due (``schedule``). Older worlds get an object per blob (``index``) at random times.
+A copy of the world uploads nothing while its original owns the backup (``ownership``).
 
 At startup and then every hour, a node also runs a *scan*, which compares its ledger with the bucket's listing and
 uploads the missing objects. New blocks take priority over the scan.
@@ -11,11 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import math
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import TypeVar
 
 from agentworld_client.bucket.layout import first_on_page
@@ -29,6 +31,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.recovery_point import recovery_point_ms
 from agentworld_node.backup.index import BucketIndex, uses_segments
+from agentworld_node.backup.ownership import BucketOwnership, NotOwner
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
@@ -74,6 +77,7 @@ class BucketUploader(BucketReader):
     """
 
     def __post_init__(self) -> None:
+        self.ownership = BucketOwnership(bucket=self, connect=self._connect, use_checksums=self.use_checksums)
         self._started_ms = unix_ms()
         self._backlog = Backlog(time.monotonic())
         self._turn = _draw_turn(streak=0)
@@ -92,7 +96,7 @@ class BucketUploader(BucketReader):
     def height(self) -> int:
         """The height up to which the bucket has all blocks, or 0 if that is not known for the configured bucket."""
         spec, height = self._listed
-        return height if spec is not None and spec == self.spec() else 0
+        return height if spec is not None and spec == self.spec() and self.ownership.is_owner else 0
 
     @property
     def other_worlds(self) -> tuple[str, ...] | None:
@@ -126,6 +130,8 @@ class BucketUploader(BucketReader):
     @property
     def lag_reason(self) -> str:
         """A message that explains why the bucket is behind the ledger; empty if it is not, or only briefly."""
+        if blocker := self.ownership.blocker:
+            return blocker
         if self.spec() is None or self.height >= self.ledger.height:
             return ""
         if self._has_gap:
@@ -150,6 +156,7 @@ class BucketUploader(BucketReader):
             and self.scanned_spec == self.spec()
             and not self.lag_reason
             and not self.pruning_problem
+            and not self.ownership.problem
         )
 
     @property
@@ -167,8 +174,13 @@ class BucketUploader(BucketReader):
                 if spec is not None:
                     await self._upload_continuously(spec)
                 self.problem = ""
+            except NotOwner:
+                # `ownership` reports that. A problem can only be that of a read, and lasts until reads are retried.
+                self.scanned_spec, self.problem = None, self.problem if super().is_suspended else ""
+                await asyncio.sleep(2 * SEGMENT_POLL_SECONDS)
+                continue
             except ChecksumRequired:
-                self.checksum_required_spec = spec
+                self.use_checksums(spec)
                 continue
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
@@ -189,8 +201,16 @@ class BucketUploader(BucketReader):
 
     @property
     def is_suspended(self) -> bool:
-        """Whether reads are suspended, which lasts from a bucket error until ``run`` reaches the bucket again."""
-        return bool(self.problem)
+        """Whether reads are suspended, which lasts from a bucket error until ``run`` reaches the bucket again.
+
+        They also wait until this node knows whose blocks the bucket has.
+        """
+        return bool(self.problem) or self.ownership.standing is None
+
+    @property
+    def last_readable_height(self) -> int | None:
+        """The height after which the bucket's blocks belong to another copy of the world, or None."""
+        return self.ownership.last_readable_height
 
     @property
     def is_configured(self) -> bool:
@@ -235,6 +255,7 @@ class BucketUploader(BucketReader):
             )
 
     async def _upload_remaining(self, spec: ObjectStoreSpec) -> None:
+        await self.ownership.require(spec)
         with self.open_for_writing(spec) as store:
             index = await self._choose_index(store)
             if self._has_loss and self._listed[0] == spec:
@@ -245,7 +266,18 @@ class BucketUploader(BucketReader):
                 while await self._upload_new_blocks(index, spec, at_once=True):
                     pass
 
-    def open_for_writing(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
+    @contextlib.contextmanager
+    def open_for_writing(self, spec: ObjectStoreSpec) -> Iterator[ObjectStore]:
+        """Open a bucket. Each upload raises NotOwner unless this copy of the world owns the backup."""
+        with self._connect(spec) as store:
+            store.before_write = functools.partial(self.ownership.require, spec)
+            yield store
+
+    def use_checksums(self, spec: ObjectStoreSpec | None) -> None:
+        """Send checksums to a bucket that has rejected an upload without one."""
+        self.checksum_required_spec = spec
+
+    def _connect(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
         """Open a bucket with this node's credentials. Uploads include checksums if it has demanded them."""
         checksums = spec == self.checksum_required_spec
         world_id = self.ledger.genesis.world_id
@@ -263,8 +295,9 @@ class BucketUploader(BucketReader):
         ca_bundle = self.ca_bundle
 
         def is_current() -> bool:
-            return self.spec() == spec and self.ca_bundle == ca_bundle
+            return self.spec() == spec and self.ca_bundle == ca_bundle and self.ownership.is_owner
 
+        await self.ownership.require(spec)
         self._urgent = (self.ledger.height, time.monotonic())
         with self.open_for_writing(spec) as store:
             # This also reports an unusable bucket if there is nothing to upload yet.
@@ -287,6 +320,7 @@ class BucketUploader(BucketReader):
         while is_current():
             if scan is None and (index.needs_scan or time.monotonic() >= next_scan_at):
                 index.needs_scan = False
+                self.ownership.check_records()
                 await index.load()
                 scan = index.scan()
             if await index.is_superseded():
@@ -341,6 +375,7 @@ class BucketUploader(BucketReader):
             await index.refresh()
             if index.height > height:
                 self._turn = _draw_turn(streak=0)
+                self.ownership.note_upload_by_peer()
         if is_due():
             streak = self._turn.streak + 1 if index.height >= index.tip else 0
             # The few blocks after a full page would make a tiny segment, so they wait until they are due themselves.

@@ -64,6 +64,7 @@ from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
+    BACKUP_STANDING,
     BEGUN_AT,
     BUNDLE_PREFIX,
     FAILING_RULES,
@@ -156,6 +157,8 @@ class Ledger:
         self._is_verified = is_verified
         self._stored_failures: str = data_dir.world.fact(FAILING_RULES) or "[]"
         self.failing_rules = FailingRules(self._stored_failures)
+        self.backup_standing: str = data_dir.world.fact(BACKUP_STANDING) or ""
+        """Whether a restored node owned its backup when it last looked, as ``BucketOwnership`` encodes it."""
         self._commit_lock = asyncio.Lock()
         self._vote_marker_lock = asyncio.Lock()
         self._history_lock = (
@@ -254,6 +257,11 @@ class Ledger:
         """
         self._rekey = (height, directory)
         self.chain = self._with_scheduled_rekey(self.chain)
+
+    async def save_backup_standing(self, standing: str) -> None:
+        """Store ``backup_standing``."""
+        await self.persistence.write(lambda: self._world.set_facts(**{BACKUP_STANDING: standing}))
+        self.backup_standing = standing
 
     def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
         """Return the chain with its validators replaced, if ``schedule_rekey`` has set that up for the chain's height.

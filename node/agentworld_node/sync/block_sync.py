@@ -207,6 +207,12 @@ class Synchronizer:
             self._lost_blocks = False
         return self._lost_blocks
 
+    async def has_lost_blocks(self) -> bool:
+        """Return ``lost_blocks``, after a restored node has looked for newer blocks in its bucket or has given up."""
+        while self.bucket_fallback is not None and self.bucket_fallback.is_undecided:  # noqa: ASYNC110
+            await asyncio.sleep(TRANSIT_POLL_SECONDS)
+        return self.lost_blocks
+
     @property
     def _known_height(self) -> int:
         """A height that the world is known to have committed, even if the ledger has lost it.

@@ -40,6 +40,7 @@ class BucketFallback:
     _has_more: bool = True
     _snapshot_tries_left: int = SNAPSHOT_TRIES
     _restoring: bool = False
+    _has_reached_end: bool = False
 
     @property
     def may_help(self) -> bool:
@@ -53,7 +54,13 @@ class BucketFallback:
         Validators must not commit blocks meanwhile, because the new blocks would conflict with the blocks that are
         still in the bucket.
         """
-        return self._restoring and self.bucket.is_configured
+        lacks_inherited = self.ledger.height < self.bucket.ownership.inherited_height and not self._has_reached_end
+        return (self._restoring or lacks_inherited or self.is_undecided) and self.bucket.is_configured
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether a restored node has yet to learn whether the bucket has gained blocks since the restore."""
+        return self.bucket.ownership.delays_votes
 
     async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
         """Download the next blocks from the backup bucket, from ``first_height`` on.
@@ -71,7 +78,7 @@ class BucketFallback:
             return ()
         # Set before the request, because starting from a snapshot already changes the ledger.
         was_restoring, self._restoring = self._restoring, True
-        if self.ledger.height == 0 and self._snapshot_tries_left > 0 and not self.bucket.problem:
+        if self.ledger.height == 0 and self._snapshot_tries_left > 0 and not self.bucket.is_suspended:
             started = await self.bucket.request(self.snapshots.start_from_bucket)
             if started is None:
                 self._snapshot_tries_left -= 1
@@ -79,13 +86,15 @@ class BucketFallback:
                 self._has_more = True
                 return ()
         blocks = await self.bucket.request(lambda source: source.blocks(first_height))
+        if blocks and self.ledger.block_hash(first_height - 1) not in (None, blocks[0].block.prev_block_hash):
+            blocks = ()  # they continue another copy of the world
         self._has_more = bool(blocks)
         if blocks is None:
             # The bucket did not answer, so it may still hold blocks. If we reported the restore as finished,
             # validators could commit new blocks at heights that the bucket already has.
             self._restoring = was_restoring
         else:
-            self._restoring = bool(blocks)
+            self._restoring, self._has_reached_end = bool(blocks), not blocks
         if not blocks:
             self._next_attempt_at = now + RETRY_DELAY_SECONDS
             return ()

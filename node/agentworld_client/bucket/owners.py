@@ -1,0 +1,122 @@
+"""The records from which the instances of a world learn which of them owns the backup.
+
+A record is complete in its name, so one listing reads them all, and no writer replaces the record of another. Each
+writer lists the records again after it has written one. Of two that write at once, at least one thus sees the other.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterable
+
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_core.dataclass import dataclass
+from agentworld_core.planning.node_config import Instance
+
+CLAIM, OBJECTION, OWNER = "claim", "objection", "owner"
+MAX_RECORDS = 100_000
+_RECORD = re.compile(
+    rf"({CLAIM}|{OBJECTION}|{OWNER})_([a-z0-9-]*)_([0-9a-f]+)_([0-9]{{1,9}})_([0-9]{{1,12}})_([0-9]{{1,15}})"
+)
+_SIGNAL = re.compile(r"signal_([0-9]{1,9})")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Record:
+    """States that an instance claims the backup, that the owner has objected to it, or that it has become the owner.
+
+    ``term`` numbers the successive owners. ``height`` is that of the bucket's last block at the time.
+    """
+
+    kind: str
+    party: str
+    instance_id: str
+    term: int = 0
+    height: int = 0
+    time_ms: int = 0
+
+    def path(self, genesis_hash: str) -> str:
+        """Return the object name."""
+        fields = (self.kind, self.party, self.instance_id, self.term, self.height, self.time_ms)
+        return f"{genesis_hash}/owners/{'_'.join(map(str, fields))}"
+
+
+@dataclass(frozen=True)
+class Owners:
+    """All records of a bucket, and the number of its last signal."""
+
+    records: tuple[Record, ...] = ()
+    last_signal: int = 0
+
+    def select(self, kind: str, party: str) -> list[Record]:
+        """Return a party's records of one kind, the oldest first."""
+        selected = (record for record in self.records if (record.kind, record.party) == (kind, party))
+        return sorted(selected, key=lambda record: (record.term, record.time_ms))
+
+    def instance_ids(self, kind: str, party: str) -> set[str]:
+        """Return the instances of a party that have a record of one kind."""
+        return {record.instance_id for record in self.select(kind, party)}
+
+    def next_signal_name(self, genesis_hash: str) -> str:
+        """Return the object that follows the next claim. The owner polls it, because a listing costs much more."""
+        return f"{genesis_hash}/owners/signal_{self.last_signal + 1}"
+
+
+def parse_owners(paths: Iterable[str]) -> Owners:
+    """Parse the names of a listing. Other objects are ignored."""
+    records, last_signal = [], 0
+    for name in (path.rpartition("/")[2] for path in paths):
+        if match := _RECORD.fullmatch(name):
+            term, height, time_ms = map(int, match.groups()[3:])
+            records.append(
+                Record(kind=match[1], party=match[2], instance_id=match[3], term=term, height=height, time_ms=time_ms)
+            )
+        elif match := _SIGNAL.fullmatch(name):
+            last_signal = max(last_signal, int(match[1]))
+    return Owners(tuple(records), last_signal)
+
+
+async def read_owners(store: ObjectStore, genesis_hash: str) -> Owners:
+    """List the records of the world with this genesis hash."""
+    return parse_owners(await store.sizes(f"{genesis_hash}/owners", limit=MAX_RECORDS))
+
+
+class Standing(enum.Enum):
+    """The relation of an instance to a backup. Only the owner may write to it, and the last two values are final."""
+
+    OWNER = "owner"
+    CANDIDATE = "candidate"
+    REFUSED = "refused"
+    REPLACED = "replaced"
+
+
+def standing_of(owners: Owners, instance: Instance, *, was_owner: bool = False) -> Standing:
+    """Return the standing of an instance. With ``was_owner``, it has owned a backup before, perhaps elsewhere.
+
+    If a takeover and the objection to it cross, neither instance is the owner, because both may have seen only theirs.
+    """
+    if instance.id in owners.instance_ids(OBJECTION, instance.party):
+        return Standing.REFUSED
+    if find_successor(owners, instance) is not None:
+        return Standing.REPLACED
+    owner_ids = owners.instance_ids(OWNER, instance.party)
+    is_first = not owner_ids and (was_owner or not instance.is_restored)
+    return Standing.OWNER if is_first or instance.id in owner_ids else Standing.CANDIDATE
+
+
+def find_successor(owners: Owners, instance: Instance) -> Record | None:
+    """Return the record with which another instance has taken the backup from this one, if there is one."""
+    records = owners.select(OWNER, instance.party)
+    if terms := [record.term for record in records if record.instance_id == instance.id]:
+        return next((item for item in records if item.term >= max(terms) and item.instance_id != instance.id), None)
+    # An original that last ran with a release before 0.5.0 has no record. The first owner is then one that has claimed.
+    if records and not instance.is_restored and records[0].instance_id in owners.instance_ids(CLAIM, instance.party):
+        return records[0]
+    return None
+
+
+def open_claims(owners: Owners, instance: Instance) -> list[str]:
+    """Return the IDs of the other instances to whose claims the owner has yet to object."""
+    answered = owners.instance_ids(OBJECTION, instance.party) | owners.instance_ids(OWNER, instance.party)
+    return sorted(owners.instance_ids(CLAIM, instance.party) - answered - {instance.id})

@@ -1,0 +1,326 @@
+"""Keep a copy of a world from writing to the backup of its living original.
+
+A restored instance claims the backup, waits, and then takes it over. The owner objects to every claim that it finds.
+It also writes only shortly after it has looked for claims, so an owner that was cut off has stopped before the wait
+ends. All storage nodes of an instance do this independently, and agree through the records in the bucket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import logging
+import math
+import time
+from collections.abc import Callable
+
+from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore
+from agentworld_client.bucket.owners import (
+    CLAIM,
+    OBJECTION,
+    OWNER,
+    Owners,
+    Record,
+    Standing,
+    find_successor,
+    open_claims,
+    read_owners,
+    standing_of,
+)
+from agentworld_client.bucket.segment_reader import UNREADABLE
+from agentworld_client.bucket.source import BucketSource
+from agentworld_client.util.clock import timestamp, unix_ms
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.membership.directory import directory_hash
+from agentworld_core.planning.node_config import Instance
+from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
+
+log = logging.getLogger(__name__)
+
+# Instances of different releases rely on these three times, so they cannot change.
+POLL_SECONDS = 60.0
+"""The interval at which the owner looks for claims. If the uploading node fails, two intervals may pass."""
+PERMIT_SECONDS = 90.0
+"""The time after such a look during which a node may start uploads."""
+TAKEOVER_SECONDS = 180.0
+"""The time for which a candidate waits for an objection. It counts only while the bucket answers."""
+CANDIDATE_POLL_SECONDS = 10.0
+FIRST_LOOK_SECONDS = 30.0
+"""The longest time that a restored node delays its votes for a bucket that does not answer, and may be lost."""
+TICK_SECONDS = 1.0
+_CONTENT = b"agent-world owners 1\n"
+
+_WAITING = (
+    "the first backup of this restored world begins after three minutes, unless the original world is still running"
+)
+_NO_BACKUP = (
+    '{cause}, so this copy has no backup; delete the copy after the drill. To keep it instead, see "Separate two'
+    ' copies" in docs/operations/backup-and-restore.md'
+)
+_REPLACED = (
+    "a restored copy has taken over the backup after block {height}, so this world has no backup; only the objects from"
+    ' before {time} are its own. See "Separate two copies" in docs/operations/backup-and-restore.md'
+)
+
+
+class NotOwner(NotAvailable):
+    """This instance of the world may not write to the bucket."""
+
+
+@dataclass(eq=False, kw_only=True)
+class _View:
+    """What a node knows about the owners of one bucket. Times are monotonic, unless their name ends with ``ms``."""
+
+    spec: ObjectStoreSpec | None
+    instance: Instance
+    owners: Owners = dataclasses.field(default_factory=Owners)
+    standing: Standing | None = None
+    error: str = ""
+    needs_listing: bool = True
+    next_look_at: float = -math.inf
+    looked_at: float = -math.inf
+    looked_ms: int = 0
+    inherited_height: int | None = None
+    has_signaled: bool = False
+    waited_seconds: float = 0.0
+    has_foreign_blocks: bool = False
+
+
+@dataclass(eq=False, kw_only=True)
+class BucketOwnership:
+    """Tracks whether this node's instance owns the backup, and claims or defends it.
+
+    ``connect`` opens the bucket for writing, and ``use_checksums`` makes it send checksums from then on.
+    """
+
+    bucket: BucketReader
+    connect: Callable[[ObjectStoreSpec], contextlib.AbstractContextManager[ObjectStore]]
+    use_checksums: Callable[[ObjectStoreSpec], None]
+
+    def __post_init__(self) -> None:
+        self._ledger = self.bucket.ledger
+        self._known = _View(spec=None, instance=Instance())
+        self._lock = asyncio.Lock()
+        self._first_look_until = time.monotonic() + FIRST_LOOK_SECONDS
+
+    @property
+    def _view(self) -> _View:
+        spec, instance = self.bucket.spec(), self.bucket.settings.content.instance
+        if (spec, instance) != (self._known.spec, self._known.instance):
+            self._known = _View(spec=spec, instance=instance)
+        return self._known
+
+    @property
+    def standing(self) -> Standing | None:
+        """The standing of this node's instance, or None until the bucket has answered."""
+        view = self._view
+        return view.standing if view.spec is not None and view.instance.id else Standing.OWNER
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether this node's instance owned the backup at the last look. A node without an instance always does."""
+        return self.standing is Standing.OWNER
+
+    @property
+    def delays_votes(self) -> bool:
+        """Whether this node is restored, and has yet to learn whether the bucket has gained blocks since then."""
+        if self.standing is not None or time.monotonic() >= self._first_look_until:
+            return False
+        return self._view.instance.is_restored and self._stored_standing() != Standing.OWNER.value
+
+    @property
+    def inherited_height(self) -> int:
+        """The height up to which a restored node takes the bucket's blocks before it votes, or 0."""
+        return self._view.inherited_height or 0
+
+    @property
+    def last_readable_height(self) -> int | None:
+        """The height after which the bucket's blocks are those of another instance, or None for the owner."""
+        if self.is_owner:
+            return None
+        successor = find_successor(self._view.owners, self._view.instance)
+        return self.inherited_height if successor is None else successor.height
+
+    @property
+    def problem(self) -> str:
+        """The last error, or the reason why this instance has no backup although the bucket works; else empty."""
+        view = self._view
+        if view.standing is Standing.REFUSED:
+            return _NO_BACKUP.format(cause="the original world is alive and owns the bucket")
+        if (successor := find_successor(view.owners, view.instance)) is not None:
+            # Neither instance wrote in the middle of the wait, so the store's clock need not match the successor's.
+            boundary_ms = max(0, successor.time_ms - round((TAKEOVER_SECONDS - PERMIT_SECONDS) * 1000))
+            return _REPLACED.format(height=successor.height, time=timestamp(boundary_ms))
+        if view.standing is Standing.CANDIDATE and view.has_foreign_blocks:
+            return _NO_BACKUP.format(cause="the original world is alive, or has left other blocks in the bucket")
+        return view.error
+
+    @property
+    def blocker(self) -> str:
+        """The reason why this node is known not to be allowed to upload, or an empty string."""
+        return "" if self.standing in (None, Standing.OWNER) else self.problem or _WAITING
+
+    def note_upload_by_peer(self) -> None:
+        """Skip a poll, because the node that has just uploaded polls too. Another party would not object for us."""
+        view = self._view
+        if not view.error and all(record.party == view.instance.party for record in view.owners.records):
+            view.next_look_at = time.monotonic() + POLL_SECONDS
+
+    def check_records(self) -> None:
+        """List the records at the next look, because the bucket may have lost some."""
+        self._view.needs_listing = True
+
+    async def require(self, spec: ObjectStoreSpec) -> None:
+        """Raise NotOwner unless this node may start an upload to the bucket now."""
+        view = self._view
+        if not view.instance.id:
+            return
+        if spec != view.spec:
+            raise NotOwner("the World has switched to another bucket")
+        async with self._lock:
+            # The monotonic clock stands still while a machine is suspended.
+            age = max(time.monotonic() - view.looked_at, (unix_ms() - view.looked_ms) / 1000)
+            is_outdated = age > PERMIT_SECONDS or view.needs_listing or self._lacks_record(view)
+            if is_outdated and view.standing in (None, Standing.OWNER):
+                with self.connect(spec) as store:
+                    await self._look(store, view)
+        if view.standing is not Standing.OWNER:
+            raise NotOwner(self.blocker)
+
+    async def run(self) -> None:
+        """Look at the records whenever that is due, until canceled. Errors are recorded in ``problem`` and retried."""
+        while True:
+            view = self._view
+            if view.spec is not None and view.instance.id and time.monotonic() >= view.next_look_at:
+                await self._try_look(view.spec, view)
+            await asyncio.sleep(TICK_SECONDS)
+
+    async def _try_look(self, spec: ObjectStoreSpec, view: _View) -> None:
+        before = self.blocker or self.problem
+        try:
+            async with self._lock:
+                with self.connect(spec) as store:
+                    await self._look(store, view)
+        except ChecksumRequired:
+            self.use_checksums(spec)
+        except AgentWorldError as error:
+            if self._ledger.failure is not None:
+                raise
+            view.error, view.looked_at = str(error), -math.inf
+            view.next_look_at = time.monotonic() + (0 if self.delays_votes else RETRY_SECONDS)
+        if (message := self.blocker or self.problem) not in (before, ""):
+            log.warning("%s", message)
+
+    async def _look(self, store: ObjectStore, view: _View) -> None:
+        """Read the records, and write those that this node's standing calls for. Any step may be interrupted."""
+        started_at, started_ms = time.monotonic(), unix_ms()
+        signal = view.owners.next_signal_name(self._ledger.genesis_hash)
+        if view.needs_listing or self._lacks_record(view) or await store.get(signal, limit=1024) is not None:
+            view.needs_listing = True
+            await self._list(store, view)
+            if view.standing is Standing.CANDIDATE:
+                await self._advance_claim(store, view, elapsed=started_at - view.looked_at)
+            if view.standing is Standing.OWNER:
+                await self._defend(store, view)
+            view.needs_listing = view.standing is not Standing.OWNER
+        view.error, view.looked_at, view.looked_ms = "", started_at, started_ms
+        if view.standing in (Standing.REFUSED, Standing.REPLACED):
+            view.next_look_at = math.inf
+        else:
+            is_waiting = view.standing is Standing.CANDIDATE and not view.has_foreign_blocks
+            view.next_look_at = started_at + (CANDIDATE_POLL_SECONDS if is_waiting else POLL_SECONDS)
+
+    async def _list(self, store: ObjectStore, view: _View) -> None:
+        instance, stored = view.instance, self._stored_standing()
+        owners = await read_owners(store, self._ledger.genesis_hash)
+        standing = standing_of(owners, instance, was_owner=stored == Standing.OWNER.value)
+        if standing in (Standing.CANDIDATE, Standing.REFUSED) and view.inherited_height is None:
+            # The nodes of a new copy must stop at the same block, although the original may still be uploading.
+            claimed = [item.height for item in owners.select(CLAIM, instance.party) if item.instance_id == instance.id]
+            view.inherited_height = max(claimed) if claimed and not stored else await self._inheritable_height(store)
+        if owners.select(OWNER, instance.party) != view.owners.select(OWNER, instance.party):
+            view.waited_seconds = 0.0  # a new owner gets the whole time to object
+        view.owners, view.standing = owners, standing
+        if instance.is_restored and stored != standing.value and not self._ledger.write_problem:
+            await self._ledger.save_backup_standing(f"{instance.id} {standing.value}")
+
+    def _stored_standing(self) -> str:
+        """Return the last standing of a restored instance on this volume, in any bucket, or an empty string."""
+        instance_id, _, standing = self._ledger.backup_standing.partition(" ")
+        return standing if instance_id == self._view.instance.id else ""
+
+    async def _inheritable_height(self, store: ObjectStore) -> int:
+        """Return the bucket's last height, or that of a rekey which the bucket's later blocks do not follow."""
+        source, rekey = BucketSource(store, self._ledger.genesis_hash), self.bucket.settings.content.renewal
+        height = await source.last_height()
+        if height <= rekey.height or (directory := rekey.decoded()) is None:
+            return height
+        follows_rekey = (await source.header(rekey.height + 1)).directory_hash == directory_hash(directory)
+        return height if follows_rekey else rekey.height
+
+    async def _advance_claim(self, store: ObjectStore, view: _View, *, elapsed: float) -> None:
+        instance = view.instance
+        if instance.id not in view.owners.instance_ids(CLAIM, instance.party):
+            view.has_signaled = False
+            await self._write(store, view, CLAIM, height=view.inherited_height or 0)
+        if not view.has_signaled:
+            # This signal did not exist when the claim did, so an owner that has seen the signal has seen the claim.
+            await store.put(view.owners.next_signal_name(self._ledger.genesis_hash), _CONTENT)
+            view.has_signaled, view.waited_seconds = True, 0.0
+        elif elapsed < PERMIT_SECONDS:
+            view.waited_seconds += elapsed
+        if view.waited_seconds >= TAKEOVER_SECONDS:
+            await self._take_over(store, view)
+
+    async def _take_over(self, store: ObjectStore, view: _View) -> None:
+        """Become the owner if this node has the bucket's last block. An earlier release uploads without objecting."""
+        source = BucketSource(store, self._ledger.genesis_hash)
+        height = await source.last_height()
+        if height > self._ledger.height:
+            view.has_foreign_blocks = height > self.inherited_height or await self._differs(source, self._ledger.height)
+            return
+        view.has_foreign_blocks = await self._differs(source, height)
+        if not view.has_foreign_blocks:
+            await self._write(store, view, OWNER, height=height)
+            log.info("taking over the backup after block %d, because no original has objected", height)
+
+    async def _differs(self, source: BucketSource, height: int) -> bool:
+        own_id = self._ledger.block_hash(height)
+        try:
+            return own_id is not None and await source.block_id(height) not in (None, own_id)
+        except UNREADABLE as error:
+            log.warning("%s", error)  # only an owner can repair it
+            return False
+
+    def _lacks_record(self, view: _View) -> bool:
+        # A world without blocks leaves no object behind, or the next installation would find a former world.
+        return self._ledger.height > 0 and view.instance.id not in view.owners.instance_ids(OWNER, view.instance.party)
+
+    async def _defend(self, store: ObjectStore, view: _View) -> None:
+        if self._lacks_record(view):
+            await self._write(store, view, OWNER)
+        while view.standing is Standing.OWNER and (claims := open_claims(view.owners, view.instance)):
+            log.info("a copy of this world has claimed the backup; objecting to instance %s", claims[0])
+            await self._write(store, view, OBJECTION, instance_id=claims[0])
+
+    async def _write(
+        self, store: ObjectStore, view: _View, kind: str, *, height: int = 0, instance_id: str = ""
+    ) -> None:
+        """Write a record, by default about this node's instance, and then learn what others have written meanwhile."""
+        party = view.instance.party
+        record = Record(
+            kind=kind,
+            party=party,
+            instance_id=instance_id or view.instance.id,
+            term=1 + max((item.term for item in view.owners.select(OWNER, party)), default=0),
+            height=height,
+            time_ms=unix_ms(),
+        )
+        await store.put(record.path(self._ledger.genesis_hash), _CONTENT)
+        await self._list(store, view)
+        if record not in view.owners.records:
+            message = "the bucket accepted an object under owners/ but does not list it"
+            raise NotAvailable(message, field=self.bucket.field, remedy="check the object store")
