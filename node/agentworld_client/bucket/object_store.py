@@ -4,6 +4,9 @@ Never show an error of the store verbatim, because some contain the access key I
 
 A download fails only if the store sends nothing for a minute. The library does not report the progress of an upload.
 While one runs, we therefore check that the store still answers, and allow it the time that a very slow link needs.
+
+Some buckets forbid overwriting. A damaged object stays in such a bucket, and its repair is stored beside it as a
+*replacement*. Readers use a replacement only if the object is damaged, so that an upload cannot hide a locked object.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from typing import TYPE_CHECKING, TypeVar
 from agentworld_client.bucket.progress import note_progress
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
-from agentworld_core.errors import NotAvailable, TooLarge
+from agentworld_core.errors import AgentWorldError, NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _UNREACHABLE = "is unreachable"
+_FULL = r"status code: 507|<Code>\w*(Quota|Full)|quota is reached"  # Garage has only the code AccessDenied for it
+_REFUSED = r"status code: (403|405|409|412)|<Code>(MaxVersionsExceeded|\w*Locked)|WORM"
 
 ERROR_PATTERNS = (
     (
@@ -38,7 +43,7 @@ ERROR_PATTERNS = (
         "set secretRef to a Secret that contains accessKeyId and secretAccessKey",
     ),
     (r"TimeTooSkewed", "rejected the request because of clock skew", "synchronize the clocks (NTP)"),
-    (r"status code: 507|<Code>\w*(Quota|Full)", "is full", "free up space or increase its quota"),
+    (_FULL, "is full", "free up space or increase its quota"),
     (
         r"<Code>InvalidObjectState",
         "has archived objects",
@@ -89,6 +94,7 @@ MIN_UPLOAD_RATE = 8_000
 """The bytes per second that the concurrent uploads must reach together. This ends one whose connection alone hangs."""
 MAX_LISTED_OBJECTS = 1_000_000
 """The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
+MAX_REPLACEMENTS = 4
 FOREIGN_OBJECTS_REMEDY = "remove from the bucket any objects that were not uploaded by a node"
 
 
@@ -101,6 +107,15 @@ class ChecksumRequired(NotAvailable):
 
 class BucketUnreachable(NotAvailable):
     """This process cannot connect to the object store. Another one, behind other firewall rules, may be able to."""
+
+
+class OverwriteRefused(NotAvailable):
+    """The bucket has refused an upload, and has an object of that name with other content."""
+
+
+def with_replacements(name: str) -> list[str]:
+    """Return the name of an object, followed by the names that its replacements can have."""
+    return [name, *(f"{name}.repair{number}" for number in range(1, MAX_REPLACEMENTS + 1))]
 
 
 class ObjectStore:
@@ -139,10 +154,71 @@ class ObjectStore:
                     break
         return b"".join(parts)
 
+    async def get_intact(self, name: str, parse: Callable[[bytes], T], *, limit: int) -> T | None:
+        """Return the parsed content of an object or of its first intact replacement, or None if it does not exist.
+
+        ``parse`` runs in a thread, and raises an AgentWorldError for damaged content. The object's own error is raised
+        if it has no intact replacement.
+        """
+        damage = None
+        for candidate in with_replacements(name):
+            try:
+                data = await self.get(candidate, limit=limit)
+                if data is None:
+                    break
+                return await asyncio.to_thread(parse, data)
+            except AgentWorldError as error:
+                damage = damage or error
+        if damage is not None:
+            raise damage
+        return None
+
+    async def has_intact(self, name: str, parse: Callable[[bytes], object], *, limit: int) -> bool:
+        """Return whether ``get_intact`` finds intact content."""
+        try:
+            return await self.get_intact(name, parse, limit=limit) is not None
+        except AgentWorldError:
+            return False
+
     async def put(self, name: str, data: bytes) -> None:
-        """Upload an object in a single request."""
+        """Upload an object in a single request. Raises OverwriteRefused if the bucket keeps other content.
+
+        A refusal is no error if the bucket has this content, from another node or from an attempt without an answer.
+        """
+        from obstore.exceptions import BaseError
+
         if self.before_write is not None:
             await self.before_write()
+        try:
+            await self._upload(name, data)
+        except (BaseError, OSError) as error:
+            if not re.search(_REFUSED, str(error)) or re.search(_FULL, str(error)):
+                raise
+            with contextlib.suppress(TooLarge):  # a larger object has other content
+                stored = await self.get(name, limit=len(data))
+                if stored is None:
+                    raise
+                if stored == data:
+                    return
+            raise _overwrite_error(name) from None
+
+    async def put_or_repair(
+        self, name: str, data: bytes, *, is_intact: Callable[[], Awaitable[bool]] | None = None
+    ) -> str:
+        """Upload an object, or a replacement if the bucket keeps other content. Returns the name that it has used.
+
+        ``is_intact`` tells whether other content will do, such as the same blocks with another node's certificates.
+        """
+        for candidate in with_replacements(name):
+            try:
+                await self.put(candidate, data)
+            except OverwriteRefused:
+                if is_intact is None or not await is_intact():
+                    continue
+            return candidate
+        raise _overwrite_error(name)
+
+    async def _upload(self, name: str, data: bytes) -> None:
         upload = asyncio.ensure_future(self._store.put_async(name, data, use_multipart=False))
         self._uploading_bytes += len(data)
         waited_seconds = needed_seconds = 0.0
@@ -160,10 +236,12 @@ class ObjectStore:
             if not upload.cancel() and not upload.cancelled():
                 upload.exception()  # if the probe has failed too, asyncio would log this error with the access key ID
 
-    async def put_once(self, name: str, data: bytes) -> None:
-        """Upload an immutable object, unless an object with this name and size already exists."""
-        if await self._size(name) != len(data):
-            await self.put(name, data)
+    async def put_once(self, name: str, data: bytes, *, is_intact: Callable[[], Awaitable[bool]] | None = None) -> None:
+        """Upload an immutable object, unless it exists and either has this size or ``is_intact``."""
+        size = await self._size(name)
+        if size == len(data) or (size is not None and is_intact is not None and await is_intact()):
+            return
+        await self.put_or_repair(name, data, is_intact=is_intact)
 
     async def _size(self, name: str) -> int | None:
         """Return the size of an object, or None if it does not exist."""
@@ -207,6 +285,11 @@ def _silence_error() -> OSError:
     return OSError("HTTP error: the store has stopped responding")
 
 
+def _overwrite_error(name: str) -> OverwriteRefused:
+    remedy = "allow the credentials to overwrite this object, or move it out of the bucket"
+    return OverwriteRefused("has other content, and the bucket refuses to overwrite it", field=name, remedy=remedy)
+
+
 def _too_large(name: str, limit: int) -> TooLarge:
     return TooLarge(
         f"exceeds the limit of {limit} bytes for this type of object", field=name, remedy=FOREIGN_OBJECTS_REMEDY
@@ -232,6 +315,7 @@ def open_store(
     field: str = "spec.storage.objectStore",
     ca_bundle: str = "",
     is_foreign_bundle: bool = False,
+    session_token: str | None = None,
 ) -> Iterator[ObjectStore]:
     """Yield an ``ObjectStore`` for the objects of a world in the bucket that ``spec`` describes.
 
@@ -240,6 +324,8 @@ def open_store(
 
     ``ca_bundle`` has PEM certificates to trust in addition to the system's. If it comes from a tenant
     (``is_foreign_bundle``), it does not apply to the token service, which receives this process's own token.
+
+    ``session_token`` belongs to a temporary access key in ``secrets``.
     """
     # Imported lazily, because few worlds have a bucket.
     from obstore.store import S3Store
@@ -249,7 +335,7 @@ def open_store(
         if spec.uses_workload_identity:
             credential = _identity_provider(spec, "" if is_foreign_bundle else ca_bundle)
         else:
-            credential = _secret_provider(spec, secrets)
+            credential = _secret_provider(spec, secrets, (session_token or "").strip())
         # The library's timeout covers a whole transfer, and cannot be disabled. Its read timeout covers a whole upload.
         options: ClientConfig = {"allow_http": True, "connect_timeout": "3s", "timeout": "1day"}
         if ca_bundle:
@@ -269,18 +355,18 @@ def open_store(
         yield ObjectStore(store)
 
 
-def _secret_provider(spec: ObjectStoreSpec, secrets: Secrets) -> S3CredentialProvider:
+def _secret_provider(spec: ObjectStoreSpec, secrets: Secrets, token: str) -> S3CredentialProvider:
     if not spec.secrets:
         raise ValueError("no key")
 
     def credential() -> S3Credential:
         key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
-        if not key_id.isprintable():  # the library panics on a value that is invalid in an HTTP header
+        if not (key_id + token).isprintable():  # the library panics on a value that is invalid in an HTTP header
             raise ValueError("no key")
         # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
         # them again, and pick up a rotated key.
         expires_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
-        return {"access_key_id": key_id, "secret_access_key": key, "expires_at": expires_at}
+        return {"access_key_id": key_id, "secret_access_key": key, "token": token or None, "expires_at": expires_at}
 
     credential()  # report a missing key before any request is sent
     return credential

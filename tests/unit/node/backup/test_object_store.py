@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.bucket.object_store import open_store, secrets_from_directory
+from agentworld_client.bucket.object_store import OverwriteRefused, open_store, secrets_from_directory
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
@@ -111,6 +111,39 @@ async def test_s3_errors_are_explained_with_a_remedy(
 ) -> None:
     store.answer = answer
     assert await problem(spec(store.url), secrets) == text_snapshot
+
+
+async def test_the_quota_of_garage_is_not_reported_as_denied_access(store: Store, secrets: Path) -> None:
+    text = "<Error><Code>AccessDenied</Code><Message>Forbidden: Bucket size quota is reached</Message></Error>"
+    store.answer = lambda: web.Response(status=403, text=text)
+    assert "is full" in await problem(spec(store.url), secrets)
+
+
+@pytest.mark.parametrize("status", [403, 409, 412])
+async def test_a_refused_upload_succeeds_only_if_the_bucket_has_its_content(
+    store: Store, secrets: Path, status: int
+) -> None:
+    def answer() -> web.Response:
+        if store.requests[-1].method == "PUT":
+            return refusal(status, "Refused")()
+        if not store.requests[-1].path.endswith("/kept"):
+            return web.Response(status=404)
+        return web.Response(body=b"data", headers={"Last-Modified": "Tue, 22 Dec 2026 10:00:00 GMT", "ETag": "x"})
+
+    store.answer = answer
+    with open_store(spec(store.url), secrets_from_directory(secrets), "aurora") as bucket:
+        await bucket.put("kept", b"data")
+        for other in (b"", b"date", b"more data"):
+            with pytest.raises(OverwriteRefused):
+                await bucket.put("kept", other)
+    assert f"({status} Refused)" in await problem(spec(store.url), secrets)
+
+
+async def test_a_session_token_is_sent_with_the_key(store: Store, secrets: Path) -> None:
+    store.answer = lambda: web.Response(headers={"ETag": "x"})
+    with open_store(spec(store.url), secrets_from_directory(secrets), "aurora", session_token=KEY_ID) as bucket:
+        await bucket.put("ab/abcd", b"data")
+    assert store.requests[0].headers["X-Amz-Security-Token"] == KEY_ID
 
 
 async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
