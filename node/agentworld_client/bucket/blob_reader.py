@@ -6,12 +6,10 @@ so the reader first tries the form of the last blob that it has found.
 
 from __future__ import annotations
 
-import asyncio
-
 from agentworld_client.bucket.block_segment import compressed_limit, decompress
 from agentworld_client.bucket.layout import blob_name, compressed_blob_name
 from agentworld_client.bucket.object_store import ObjectStore
-from agentworld_core.errors import HashMismatch, NotFound
+from agentworld_core.errors import HashMismatch, NotFound, TooLarge
 from agentworld_core.hashing import content_id
 
 
@@ -38,18 +36,26 @@ class BlobReader:
         name, other_name = (self._blob_name(content_hash, is_compressed=is_compressed) for is_compressed in order)
         raise damage or NotFound(f"object not found in the bucket, nor is {other_name}", field=name)
 
+    async def has_compressed(self, content_hash: str, *, size: int) -> bool:
+        """Return whether the compressed form of a blob with this size is intact."""
+        try:
+            return await self._download(content_hash, size, is_compressed=True) is not None
+        except (HashMismatch, TooLarge):
+            return False
+
     def _blob_name(self, content_hash: str, *, is_compressed: bool) -> str:
         return compressed_blob_name(self._genesis_hash, content_hash) if is_compressed else blob_name(content_hash)
 
     async def _download(self, content_hash: str, limit: int, *, is_compressed: bool) -> bytes | None:
         """Download and verify one form of a blob. Return None if the object does not exist."""
         name = self._blob_name(content_hash, is_compressed=is_compressed)
-        data = await self._store.get(name, limit=compressed_limit(limit) if is_compressed else limit)
-        if data is None:
-            return None
-        if is_compressed:
-            data = await asyncio.to_thread(decompress, data, name, limit=limit)
-        if await asyncio.to_thread(content_id, data) != content_hash:
-            remedy = "remove this object from the bucket; nodes that have a copy will upload it again"
-            raise HashMismatch("is corrupt: its content does not match the hash in its name", field=name, remedy=remedy)
-        return data
+
+        def parse(stored: bytes) -> bytes:
+            data = decompress(stored, name, limit=limit) if is_compressed else stored
+            if content_id(data) != content_hash:
+                message = "is corrupt: its content does not match the hash in its name"
+                remedy = "remove this object from the bucket; nodes that have a copy will upload it again"
+                raise HashMismatch(message, field=name, remedy=remedy)
+            return data
+
+        return await self._store.get_intact(name, parse, limit=compressed_limit(limit) if is_compressed else limit)

@@ -1,4 +1,4 @@
-"""The object names in a world's bucket, its head, and the index pages of worlds before protocol version 6.
+"""The object names in a world's bucket, its confirmations, and the index pages of worlds before protocol version 6.
 
 docs/reference/bucket-format.md describes the objects. A *page* is a range of 256 heights. It has a folder of segments,
 or in the older layout an index object with one row per block.
@@ -18,6 +18,7 @@ _ROW = re.compile(rf"({HASH_PATTERN}) ({HASH_PATTERN})\n".encode())
 ROW_BYTES = 130
 PAGES_PER_FOLDER = 1000
 _SEGMENT = re.compile(rf"([0-9]{{12}})-([0-9]{{12}})-({HASH_PATTERN})\.gz")
+_CONFIRMATION = re.compile(r"/([0-9]{12})$")
 _HEAD = re.compile(rf"([1-9][0-9]{{0,11}}) ({HASH_PATTERN})\n".encode())
 
 
@@ -125,14 +126,30 @@ def parse_segment_names(sizes: Mapping[str, int]) -> dict[SegmentName, int]:
 
 @dataclass(frozen=True)
 class Head:
-    """The last block that a node has confirmed in the segments."""
+    """The content of a confirmation or of the marker: a block that a node has confirmed in the segments."""
 
     height: int
     block_id: str
 
 
+def confirmation_name(genesis_hash: str, first: int) -> str:
+    """Return the object name of the confirmation of the blocks from height ``first`` on.
+
+    It is in the same listing as their segment and sorts before it, so a tool that copies a live bucket never finds the
+    confirmation alone. The first one of a folder is beside that folder, where it reveals the loss of the whole folder.
+    """
+    if first == first_on_page(first):
+        return f"{genesis_hash}/{re.sub('(/000)+$', '', segment_folder(first))}.first"
+    return f"{genesis_hash}/{segment_folder(first)}/{first:012d}"
+
+
+def parse_confirmation_names(paths: Iterable[str]) -> list[int]:
+    """Return the first heights of the confirmations in the listing of a page, in descending order."""
+    return sorted((int(match[1]) for match in map(_CONFIRMATION.search, paths) if match), reverse=True)
+
+
 def head_name(genesis_hash: str) -> str:
-    """Return the object name of the head.
+    """Return the object name of the marker, which has the first confirmed block. Release 0.4.0 keeps the head in it.
 
     Releases before 0.4.0 take it for the last index page and fail. They would otherwise ignore the segments, and
     silently restore an old height.

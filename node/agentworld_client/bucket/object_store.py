@@ -118,6 +118,11 @@ def with_replacements(name: str) -> list[str]:
     return [name, *(f"{name}.repair{number}" for number in range(1, MAX_REPLACEMENTS + 1))]
 
 
+def replaced_name(name: str) -> str:
+    """Return the name of the object that a replacement stands for. Any other name is returned unchanged."""
+    return re.sub(r"\.repair[0-9]$", "", name)
+
+
 class ObjectStore:
     """Reads and writes objects under the prefix of one world.
 
@@ -242,6 +247,10 @@ class ObjectStore:
         if size == len(data) or (size is not None and is_intact is not None and await is_intact()):
             return
         await self.put_or_repair(name, data, is_intact=is_intact)
+
+    async def exists(self, name: str) -> bool:
+        """Return whether an object exists, without downloading it."""
+        return await self._size(name) is not None
 
     async def _size(self, name: str) -> int | None:
         """Return the size of an object, or None if it does not exist."""

@@ -3,14 +3,18 @@
 The listing of a page's folder is the index of its segments. Segments overlap if several nodes have written at once, and
 any of them will do. If a second copy of the world has written at the same time, they contradict each other. The reader
 then follows the hash chain backwards from the head, and ignores the segments that are not on it.
+
+The *head* is the last confirmed block. It is in the newest confirmation, or in the marker if release 0.4.0 wrote last.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from weakref import WeakValueDictionary
 
 from agentworld_client.bucket.block_segment import (
@@ -25,9 +29,11 @@ from agentworld_client.bucket.layout import (
     PAGE_ROWS,
     Head,
     SegmentName,
+    confirmation_name,
     first_on_page,
     head_name,
     last_on_page,
+    parse_confirmation_names,
     parse_head,
     parse_segment_names,
     segment_folder,
@@ -58,6 +64,7 @@ class SegmentReader:
         self._genesis_hash = genesis_hash
         # The sizes of a page's segments, by the page's first height.
         self._pages: BoundedDict[int, Mapping[SegmentName, int]] = BoundedDict(max_size=2 * READ_AHEAD_PAGES)
+        self._confirmations: BoundedDict[int, list[int]] = BoundedDict(max_size=2 * READ_AHEAD_PAGES)
         self._on_chain: BoundedDict[SegmentName, bool] = BoundedDict(max_size=MAX_SEGMENTS_PER_PAGE)
         # Decoded segments with their sizes, the least recently used first.
         self._decoded: dict[SegmentName, tuple[tuple[PackedBlock, ...], int]] = {}
@@ -65,20 +72,54 @@ class SegmentReader:
         self._locks = WeakValueDictionary[SegmentName, asyncio.Lock]()
 
     async def head(self) -> Head | None:
-        """Return the last confirmed block, or None if the head is missing or damaged. Segments work without it."""
-        name = head_name(self._genesis_hash)
+        """Return the last confirmed block, or None if there is none. Segments work without confirmations."""
+        return (await self.end())[0]
+
+    async def end(self) -> tuple[Head | None, list[SegmentName]]:
+        """Return the head and the segments of the last page. If they end before the head, segments are lost."""
+        names = await self.last_names()
+        last = names[0].last if names else 0
+        head = _latest(await self.head_on_page(last), await self.confirmation(last_on_page(last) + 1))
+        if head is not None and head.height > last:
+            names = await self.last_names()  # a node may have written since the first listing
+        return head, names
+
+    async def head_on_page(self, height: int) -> Head | None:
+        """Return the newest confirmation in the last listing of a page, or the marker if that is newer."""
+        page, head = first_on_page(height), None
+        for first in [*self._confirmations.get(page, []), page] if height else ():
+            if head := await self.confirmation(first):
+                break
+        return _latest(head, await self.marker())
+
+    async def marker(self) -> Head | None:
+        """Return the block in the marker, or None if the marker is missing or damaged."""
+        return await self._read_head(head_name(self._genesis_hash), range(1, 10**12))
+
+    async def confirmation(self, first: int) -> Head | None:
+        """Return the last block that was confirmed together with block ``first``, if a confirmation starts there."""
+        heights = range(first, last_on_page(first) + 1)
+        return await self._read_head(confirmation_name(self._genesis_hash, first), heights)
+
+    async def _read_head(self, name: str, heights: range) -> Head | None:
+        def parse(data: bytes) -> Head:
+            head = parse_head(data, name)
+            if head.height not in heights:
+                raise InvalidField("has a height that does not match its name", field=name)
+            return head
+
         try:
-            data = await self._store.get(name, limit=_MAX_HEAD_BYTES)
-            return None if data is None else parse_head(data, name)
+            return await self._store.get_intact(name, parse, limit=_MAX_HEAD_BYTES)
         except (InvalidField, TooLarge) as error:
-            log.warning("ignoring the head of the backup: %s", error)
+            log.warning("ignoring a confirmation in the backup: %s", error)
             return None
 
     async def names(self, height: int) -> list[SegmentName]:
         """List the segments of the page that contains ``height``. The one that reaches furthest comes first."""
         folder = f"{self._genesis_hash}/{segment_folder(height)}"
-        sizes = parse_segment_names(await self._store.sizes(folder, limit=MAX_SEGMENTS_PER_PAGE))
-        self._pages[first_on_page(height)] = sizes
+        listing = await self._store.sizes(folder, limit=MAX_SEGMENTS_PER_PAGE)
+        sizes = self._pages[first_on_page(height)] = parse_segment_names(listing)
+        self._confirmations[first_on_page(height)] = parse_confirmation_names(listing)
         self._on_chain.clear()
         return list(sizes)
 
@@ -98,7 +139,10 @@ class SegmentReader:
 
     async def last_height(self) -> int:
         """Return the height at which the segments end, or 0 if there are none."""
-        names = await self.last_names()
+        return await self.last_height_among(await self.last_names())
+
+    async def last_height_among(self, names: Sequence[SegmentName]) -> int:
+        """Return the height at which the chain ends in these segments of one page, or 0 if there are none."""
         for name in names:
             if await self._is_on_chain(name, names):
                 return name.last
@@ -135,8 +179,7 @@ class SegmentReader:
         async with lock:
             entry = self._decoded.pop(name, None)
             if entry is None:
-                data = self._downloaded.pop(name, None) or await self._download(name)
-                blocks = await asyncio.to_thread(decode_segment, data, name)
+                blocks = await self._decode(name)
                 entry = blocks, sum(packed_size(block.blobs.values()) for block in blocks)
             self._decoded[name] = entry
             while (
@@ -159,12 +202,15 @@ class SegmentReader:
             blocks = ()
         return {block.height - 1: block.parent_id for block in blocks} | {name.last: name.block_id}
 
-    async def _download(self, name: SegmentName, *, size: int | None = None) -> bytes:
+    async def _decode(self, name: SegmentName) -> tuple[PackedBlock, ...]:
+        if data := self._downloaded.pop(name, None):
+            with contextlib.suppress(*UNREADABLE):  # the error recurs below, unless the segment has a replacement
+                return await asyncio.to_thread(decode_segment, data, name)
         path, limit = name.path(self._genesis_hash), compressed_limit(MAX_SEGMENT_BYTES)
-        data = await self._store.get(path, limit=limit if size is None else min(size, limit))
-        if data is None:
+        blocks = await self._store.get_intact(path, partial(decode_segment, name=name), limit=limit)
+        if blocks is None:
             raise NotFound("object not found in the bucket", field=path)
-        return data
+        return blocks
 
     async def _blocks_among(
         self, names: Sequence[SegmentName], start: int, *, read_ahead: bool
@@ -194,7 +240,10 @@ class SegmentReader:
             if name is None:
                 break
             wanted[name], start = sizes[name], name.last + 1
-        downloads = (self._download(name, size=size) for name, size in wanted.items())
+        limit = compressed_limit(MAX_SEGMENT_BYTES)
+        downloads = (
+            self._store.get(name.path(self._genesis_hash), limit=min(size, limit)) for name, size in wanted.items()
+        )
         results = await asyncio.gather(*downloads, return_exceptions=True)
         self._downloaded = {name: data for name, data in zip(wanted, results, strict=True) if isinstance(data, bytes)}
 
@@ -215,7 +264,7 @@ class SegmentReader:
     async def _choose_chain(self, names: Iterable[SegmentName], page_end: int) -> dict[SegmentName, bool]:
         """Decide which segments of a page lead to the head or the next page. After the head, the longest one wins."""
         chain, verdicts = dict[int, str](), dict[SegmentName, bool]()
-        if head := await self.head():
+        if head := await self.head_on_page(page_end):
             chain[head.height] = head.block_id
         for successor in await self.names(page_end + 1):
             if successor.first == page_end + 1 and (parent_id := await self.block_id_in(successor, page_end)):
@@ -227,3 +276,7 @@ class SegmentReader:
             if verdicts[name]:
                 chain |= ids
         return verdicts
+
+
+def _latest(*heads: Head | None) -> Head | None:
+    return max(filter(None, heads), key=lambda head: head.height, default=None)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from agentworld_client.bucket.blob_reader import BlobReader
 from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES, PackedBlock, packed_size
 from agentworld_client.bucket.layout import Row, last_on_page, segment_folder
-from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore
+from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore, replaced_name
 from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.source import Tip
@@ -138,8 +138,8 @@ class BucketSource:
 
     async def _last_heights(self) -> tuple[int, int]:
         """Return the height at which the stored blocks end, and the height of the head. Each is 0 if there is none."""
-        head = await self.segments.head()
-        height = await self.segments.last_height()
+        head, names = await self.segments.end()
+        height = await self.segments.last_height_among(names)
         if head is None or height < head.height:
             height = max(height, await self._pages.last_height(await self._list("blocks")))
         return height, 0 if head is None else head.height
@@ -158,8 +158,8 @@ class BucketSource:
         if bundles:
             return bundles
         # A node that took a lost segment for the end of the chain would commit other blocks at its heights.
-        head = await self.segments.head()
-        reached = head.height if head and start <= head.height else await self.segments.last_height()
+        head, names = await self.segments.end()
+        reached = head.height if head and start <= head.height else await self.segments.last_height_among(names)
         if start <= reached:
             bundles = await self._blocks_from_segments(start, limit)  # it may have been written just now
             if not bundles:
@@ -272,26 +272,30 @@ class BucketSource:
 
     async def directories(self) -> list[Directory]:
         """Return all membership directories in epoch order, starting with the one in the genesis."""
-        signed = await self.documents("directories")
+        signed = await self._repaired_documents("directories")
         return [(await self.genesis()).directory, *(decode(Directory, data) for data in signed.values())]
 
     async def revocations(self) -> Revocations:
         """Return the key revocations that nodes have uploaded, sorted by key id."""
-        revocations = [decode(Revocation, data) for data in (await self.documents("revocations")).values()]
+        revocations = [decode(Revocation, data) for data in (await self._repaired_documents("revocations")).values()]
         return Revocations((await self.genesis()).world_id, tuple(sorted(revocations, key=lambda item: item.key_id)))
 
     async def sealed_keys(self) -> Sequence[bytes]:
         """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
         return list(reversed((await self.documents("keys")).values()))
 
+    async def _repaired_documents(self, folder: str) -> dict[str, bytes]:
+        return {replaced_name(name): data for name, data in (await self.documents(folder)).items()}
+
     async def _list(self, folder: str) -> list[str]:
         """Return the names of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
         names = await self._store.sizes(f"{self.genesis_hash}/{folder}")
-        return [name for name in names if _OWN_NAME.fullmatch(name.rpartition("/")[2])]
+        return [name for name in names if _OWN_NAME.fullmatch(replaced_name(name).rpartition("/")[2])]
 
     async def documents(self, folder: str) -> dict[str, bytes]:
         """Download the objects under one of the world's prefixes, and return them by name, oldest first.
 
+        An object is followed by its replacements.
         If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
         """
         names = await self._list(folder)

@@ -15,12 +15,14 @@ import logging
 import struct
 import zlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
 
-from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.block_segment import DamagedObject, damage_error
+from agentworld_client.bucket.object_store import ObjectStore, OverwriteRefused
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import TooLarge
-from agentworld_node.backup.verified_pages import count_verified_pages, ensure_object
+from agentworld_node.backup.verified_pages import count_verified_pages, ensure_object, lost_write_error
 
 log = logging.getLogger(__name__)
 
@@ -152,22 +154,30 @@ class HashIndex:
         """Return the entries of a table, or None if it is missing or corrupt."""
         name = table.path(self._genesis_hash)
         try:
-            data = await self._store.get(name, limit=MAX_TABLE_BYTES)
-        except TooLarge:
-            data = b""
-        if data is None:
-            return None
-        entries = data[:-CHECKSUM_BYTES]
-        if len(entries) % _ENTRY.size or data[-CHECKSUM_BYTES:] != _checksum(name, entries):
+            return await self._store.get_intact(name, partial(_parse, name), limit=MAX_TABLE_BYTES)
+        except (DamagedObject, TooLarge):
             log.warning("ignoring the corrupt object %s in the bucket", name)
             return None
-        return entries
 
     async def _write(self, table: Table, heights: Mapping[bytes, int]) -> bytes:
         name = table.path(self._genesis_hash)
         entries = b"".join(_ENTRY.pack(*item) for item in sorted(heights.items()))
-        await ensure_object(self._store, name, entries + _checksum(name, entries))
+        try:
+            await ensure_object(self._store, name, entries + _checksum(name, entries))
+        except OverwriteRefused:
+            # An intact table will do. Its writer has read the same blocks from a segment with other certificates.
+            is_intact = partial(self.has, table)
+            await self._store.put_or_repair(name, entries + _checksum(name, entries), is_intact=is_intact)
+            if not await is_intact():
+                raise lost_write_error(name) from None
         return entries
+
+
+def _parse(name: str, data: bytes) -> bytes:
+    entries = data[:-CHECKSUM_BYTES]
+    if len(entries) % _ENTRY.size or data[-CHECKSUM_BYTES:] != _checksum(name, entries):
+        raise damage_error(name, "its checksum is wrong")
+    return entries
 
 
 def _key_of(blob_id: str) -> bytes:

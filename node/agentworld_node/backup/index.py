@@ -27,7 +27,7 @@ from agentworld_client.bucket.layout import (
     page_name,
     read_page,
 )
-from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore, OverwriteRefused
 from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -56,8 +56,8 @@ def divergence_error(place: str) -> DivergentHistory:
 
 async def uses_segments(ledger: Ledger, store: ObjectStore) -> bool:
     """Return whether new blocks must be written as segments."""
-    # Readers ignore new index pages once there is a head, so a node that lags behind the upgrade must not add any.
-    return writes_segments(ledger) or await SegmentReader(store, ledger.genesis_hash).head() is not None
+    # Readers ignore new index pages once there is a marker, so a node that lags behind the upgrade must not add any.
+    return writes_segments(ledger) or await SegmentReader(store, ledger.genesis_hash).marker() is not None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -157,12 +157,20 @@ class BucketIndex:
                 self.height = min(first + PAGE_ROWS - 1, newest)
             elif last_listed + 1 in local_rows:
                 rows = [*remote_rows, *(row for height, row in local_rows.items() if height > last_listed)]
-                await self.store.put(page_name(self.ledger.genesis_hash, first), encode_page(rows))
+                await self._write_page(first, rows)
                 # Another node may write the same page concurrently, so read it back after a random delay.
                 await asyncio.sleep(random.uniform(0.2, 1) * READ_BACK_DELAY_SECONDS)  # noqa: S311 - not used for security
             else:  # the page has lost rows for blocks that this node does not have
                 await self.load()
                 return
+
+    async def _write_page(self, first: int, rows: Sequence[Row]) -> None:
+        try:
+            await self.store.put(page_name(self.ledger.genesis_hash, first), encode_page(rows))
+        except OverwriteRefused:
+            message = "the bucket refuses to overwrite the block index, which a world before protocol version 6 must do"
+            remedy = "set spec.governance.rules to 6, or allow the credentials to overwrite objects"
+            raise OverwriteRefused(message, field="spec.storage.objectStore", remedy=remedy) from None
 
     async def upload_documents(self) -> bool:
         """Upload the membership directories, key revocations and key backup that are not in the bucket yet.

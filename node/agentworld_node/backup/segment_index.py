@@ -5,9 +5,11 @@ Not every store has conditional writes, so an append has three steps:
 1. Upload the segment. Its name has the hash of its last block, so it replaces no other blocks.
 2. List its page, and stop if a segment has other blocks. Of two copies of a world that write at once, at least one sees
    the other, so at most one gets past this step.
-3. Write the head. From then on readers ignore a contradicting segment, and the blocks count as backed up.
+3. Write a confirmation. From then on readers ignore a contradicting segment, and the blocks count as backed up.
 
-A delayed write can set the head back, but only to a block of the same chain. Readers therefore look past it.
+A confirmation is named after its first block, so the other nodes can read the next one without a listing. Nodes that
+write at once may end at different blocks of the same chain. A node that misses a confirmation therefore lists the page,
+and readers look past the last confirmation.
 """
 
 from __future__ import annotations
@@ -19,9 +21,12 @@ from agentworld_client.bucket.layout import (
     PAGE_ROWS,
     Head,
     SegmentName,
+    confirmation_name,
     encode_head,
     head_name,
+    last_on_page,
 )
+from agentworld_client.bucket.object_store import OverwriteRefused
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -32,7 +37,7 @@ from agentworld_node.backup.segment_writer import SegmentWriter, find_gaps
 
 log = logging.getLogger(__name__)
 
-# Some stores accept only one write per second to an object, so a node that catches up writes the head less often.
+# A node that catches up confirms the segments of a page together.
 MAX_SEGMENTS_PER_HEAD = 16
 
 
@@ -44,8 +49,11 @@ class SegmentIndex(BucketIndex):
 
     def __post_init__(self) -> None:
         self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
-        self._has_head = False
+        self._has_marker = False
         self._seen_head: Head | None = None
+        self._last_written = 0
+        # After a loss of the last segments, the confirmations up to this height do not prove that their blocks exist.
+        self._lost_through = 0
 
     def _new_reader(self) -> SegmentReader:
         return SegmentReader(self.store, self.ledger.genesis_hash)
@@ -53,33 +61,46 @@ class SegmentIndex(BucketIndex):
     async def load(self) -> None:
         """Find the end of the confirmed blocks. Raises DivergentHistory if the bucket has other blocks."""
         reader = self._new_reader()
-        head, names = await reader.head(), await reader.last_names()
-        if self._has_head and head is None:
+        (head, names), marker = await reader.end(), await reader.marker()
+        if self._has_marker and marker is None:
             self._suspect_loss()
-        self._has_head = head is not None
+        self._has_marker = marker is not None
         # A segment is only written after the block before it was confirmed.
         tip = max((name.first - 1 for name in names), default=0)
         if head is not None:
             self._compare(head.height, head.block_id)
-        if head is not None and names:
+        # Without the marker, the last segment is appended again, which also writes the marker.
+        if head is not None and marker is not None and names:
             tip = max(tip, min(head.height, names[0].last))
         else:
             await super().load()
             tip = max(tip, self.tip)
+        if head is not None and head.height > tip:
+            self._lost_through = max(head.height, self.ledger.height)
         await self._adopt(tip, head)
         await self._check_conflicts(names, self.ledger.height, confirmed=self.height)
 
     async def refresh(self) -> None:
-        """Learn from the head which blocks other nodes have written."""
-        head = await self._new_reader().head()
-        if head is None and self._has_head:
-            await self.load()
-        elif head is not None:
-            self._has_head = True
-            self._compare(head.height, head.block_id)
-            # If the bucket has lost its last segments, the head still names their blocks.
-            if head != self._seen_head:
-                await self._adopt(max(self.tip, head.height), head)
+        """Learn the next blocks that another node has confirmed. More may follow them."""
+        if self._seen_head is not None and not self._has_marker:
+            return  # the next append replaces the lost marker
+        reader, first = self._new_reader(), self.tip + 1
+        head = await reader.confirmation(first)
+        if head is None and self.tip == self._last_written and not self.has_rival:
+            return  # a node that takes over from this one starts at that block
+        if head is None or first <= self._lost_through:
+            names = await reader.names(first)
+            head = await reader.head_on_page(first)
+            if head is not None:
+                self._compare(head.height, head.block_id)
+            if head is None or find_gaps(names, first, min(head.height, last_on_page(first))):
+                return
+            if head.height > last_on_page(first):  # only the marker of release 0.4.0 reaches beyond the page
+                await self.load()
+                return
+        if head.height > self.tip:
+            self._has_marker = True  # it is written before the first confirmation
+            await self._adopt(head.height, head)
 
     async def is_superseded(self) -> bool:
         """Return False, because segments are the newest layout."""
@@ -94,14 +115,41 @@ class SegmentIndex(BucketIndex):
         if self.height < self.tip:  # this node was behind the bucket
             await self._adopt(self.tip, self._seen_head)
             return
-        name = await self._append(self.height, newest)
-        for _ in range(MAX_SEGMENTS_PER_HEAD - 1):
-            if name.last < newest:
-                name = await self._append(name.last, newest)
-        await self.store.put(head_name(self.ledger.genesis_hash), encode_head(Head(name.last, name.block_id)))
-        self.height = self.tip = name.last
-        self.on_progress()
-        self._has_head = True
+        last = self.height
+        for remaining in reversed(range(MAX_SEGMENTS_PER_HEAD)):
+            name = await self._append(last, newest)
+            last = name.last
+            if last in (newest, last_on_page(last)) or not remaining:
+                await self._confirm(self.height + 1, Head(last, name.block_id))
+                self.height = self.tip = self._last_written = last
+                self.on_progress()
+            if last == newest:
+                return
+
+    async def _confirm(self, first: int, head: Head) -> None:
+        """Confirm the blocks of one page from ``first`` to ``head``, as far as no other node has done so."""
+        reader, data = self._new_reader(), encode_head(head)
+
+        async def has_marker() -> bool:
+            return await reader.marker() is not None
+
+        if not (self._has_marker or await has_marker()):
+            await self.store.put_or_repair(head_name(self.ledger.genesis_hash), data, is_intact=has_marker)
+        self._has_marker = True
+        while first <= head.height:
+            name = confirmation_name(self.ledger.genesis_hash, first)
+            other = await reader.confirmation(first) if self.has_rival else None
+            if other is None:
+                try:
+                    await self.store.put(name, data)
+                except OverwriteRefused:
+                    other = await reader.confirmation(first)
+                    if other is None:
+                        await self.store.put_or_repair(name, data)
+            if other is None:
+                return
+            self._compare(other.height, other.block_id)
+            first = other.height + 1
 
     async def _append(self, confirmed: int, newest: int) -> SegmentName:
         """Upload the segment after the height ``confirmed``, and check it against the listing of its page."""
@@ -112,7 +160,7 @@ class SegmentIndex(BucketIndex):
             raise NotAvailable(message, field="spec.storage.objectStore", remedy="check the object store")
         await self._check_conflicts(names, name.last, confirmed=confirmed)
         self.has_rival = any(other != name and other.last > confirmed for other in names)
-        if self._has_head and await self._has_lost(confirmed, names):
+        if self._has_marker and await self._has_lost(confirmed, names):
             self.first_missing = 1  # until the scan has found out how much is lost
             self._suspect_loss()
         return name
@@ -121,14 +169,15 @@ class SegmentIndex(BucketIndex):
         """Return whether the block ``confirmed`` seems to be gone, given the segments of the next block's page."""
         if confirmed % PAGE_ROWS:
             return bool(find_gaps(names, confirmed, confirmed))
-        # Reading the head is cheaper than listing the previous page.
-        return confirmed == self.height and await self._new_reader().head() is None
+        # Reading the marker is cheaper than listing the previous page.
+        return confirmed == self.height and await self._new_reader().marker() is None
 
     def _suspect_loss(self) -> None:
         """Check all objects again, because the bucket may have been emptied."""
         self.needs_scan = True
+        self._has_marker = False
         self._uploaded_documents.clear()
-        self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
+        self._writer.forget_uploads()
 
     async def _adopt(self, tip: int, head: Head | None) -> None:
         """Record that the bucket has the blocks up to ``tip``, after comparing the last one that this node has."""
@@ -165,5 +214,5 @@ class SegmentIndex(BucketIndex):
 
     def scan(self) -> AsyncIterator[None]:
         """Upload lost objects again, and yield between the steps."""
-        self._writer = SegmentWriter(ledger=self.ledger, store=self.store)  # it forgets the uploaded blobs
+        self._writer.forget_uploads()
         return SegmentScan(self, self._writer).run()

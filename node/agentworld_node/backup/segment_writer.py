@@ -9,8 +9,18 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Iterable, Sequence
+from functools import partial
 
-from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES, PackedBlock, compress, encode_segment, packed_size
+from agentworld_client.bucket.blob_reader import BlobReader
+from agentworld_client.bucket.block_segment import (
+    MAX_SEGMENT_BYTES,
+    PackedBlock,
+    compress,
+    compressed_limit,
+    decode_segment,
+    encode_segment,
+    packed_size,
+)
 from agentworld_client.bucket.layout import SegmentName, compressed_blob_name, first_on_page, last_on_page
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.segment_reader import SegmentReader
@@ -53,7 +63,8 @@ class SegmentWriter:
 
     ledger: Ledger
     store: ObjectStore
-    # Most chunks of a snapshot are those of the previous one, and need no request.
+    # Most chunks of a snapshot are those of the previous one, and need no request. The value is False if the blob may
+    # have been lost since.
     _uploaded: BoundedDict[str, bool] = dataclasses.field(
         default_factory=lambda: BoundedDict(max_size=MAX_REMEMBERED_BLOBS)
     )
@@ -72,19 +83,26 @@ class SegmentWriter:
             is_sure = replace or await asyncio.to_thread(self._knows_bucket, first)
             await self._upload_separately(separate_ids, checks_first=not is_sure)
         name = SegmentName(first, blocks[-1].height, blocks[-1].block_id)
-        await self.store.put(name.path(self.ledger.genesis_hash), await asyncio.to_thread(encode_segment, blocks))
+        path, limit = name.path(self.ledger.genesis_hash), compressed_limit(MAX_SEGMENT_BYTES)
+        is_intact = partial(self.store.has_intact, path, partial(decode_segment, name=name), limit=limit)
+        await self.store.put_or_repair(path, await asyncio.to_thread(encode_segment, blocks), is_intact=is_intact)
         self._last_written = name.last
         return name
 
+    def forget_uploads(self) -> None:
+        """Ask the bucket again before relying on a blob that this writer has uploaded."""
+        self._uploaded.set_all([(blob_id, False) for blob_id in self._uploaded])
+        self._last_written = None
+
     def _knows_bucket(self, first: int) -> bool:
         """Return whether a blob that this writer has not uploaded is most likely new, so that asking is a waste."""
-        if self._last_written != first - 1 or len(self._uploaded) >= MAX_REMEMBERED_BLOBS:
+        if self._last_written != first - 1 or list(self._uploaded.values()).count(True) >= MAX_REMEMBERED_BLOBS:
             return False
         snapshot_height = first - 1 - (first - 1) % self.ledger.genesis.parameters.snapshot_interval
         if snapshot_height == 0:
             return True
         block = self.ledger.block(snapshot_height)
-        return block is not None and block.snapshot_ref in self._uploaded
+        return block is not None and self._uploaded.get(block.snapshot_ref or "", False)
 
     async def fill_page(self, height: int, *, through: int) -> None:
         """Upload the local blocks up to ``through`` that are on the page of ``height``, but in no segment."""
@@ -141,11 +159,18 @@ class SegmentWriter:
         return PackedBlock(height, block_id, certificate_id, header.prev_block_hash, blobs), separate_ids, size
 
     async def _upload_separately(self, blob_ids: Sequence[str], *, checks_first: bool = True) -> None:
-        put = self.store.put_once if checks_first else self.store.put
+        reader = BlobReader(self.store, self.ledger.genesis_hash)
 
         async def upload(blob_id: str, blob: bytes) -> None:
-            await put(compressed_blob_name(self.ledger.genesis_hash, blob_id), await asyncio.to_thread(compress, blob))
+            # A chunk of the state can recur, and each upload would add a version of its object.
+            put = self.store.put_once if checks_first or blob_id in self._uploaded else self.store.put_or_repair
+            name, data = (
+                compressed_blob_name(self.ledger.genesis_hash, blob_id),
+                await asyncio.to_thread(compress, blob),
+            )
+            # The zlib of another node may compress the blob to other bytes.
+            await put(name, data, is_intact=partial(reader.has_compressed, blob_id, size=len(blob)))
             self._uploaded[blob_id] = True
 
-        new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if blob_id not in self._uploaded]
+        new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if not self._uploaded.get(blob_id)]
         await upload_blobs(self.ledger, new_ids, upload)

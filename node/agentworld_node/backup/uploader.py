@@ -371,11 +371,13 @@ class BucketUploader(BucketReader):
         if not index.can_append:
             await index.load()  # other nodes may have closed the gap below our first block
         height, newest = index.height, self.ledger.height
-        if is_due() and self._turn.looks_first:
+        while is_due() and self._turn.looks_first:
+            known = index.height
             await index.refresh()
-            if index.height > height:
-                self._turn = _draw_turn(streak=0)
-                self.ownership.note_upload_by_peer()
+            if index.height <= known:
+                break
+            self._turn = _draw_turn(streak=0)
+            self.ownership.note_upload_by_peer()
         if is_due():
             streak = self._turn.streak + 1 if index.height >= index.tip else 0
             # The few blocks after a full page would make a tiny segment, so they wait until they are due themselves.

@@ -170,8 +170,8 @@ async def test_uploader_killed_in_the_middle_of_a_segment_has_not_reported_it(tm
     assert await interrupt_and_restore(tmp_path, Outage(fate=CUT, target="/segments/", step=1), is_killed=True)
 
 
-async def test_head_that_arrives_after_newer_ones_hides_no_block(tmp_path: Path) -> None:
-    assert await interrupt_and_restore(tmp_path, Outage(fate=LATE, target="/blocks/", step=1), is_killed=False)
+async def test_confirmation_that_arrives_after_newer_ones_hides_no_block(tmp_path: Path) -> None:
+    assert await interrupt_and_restore(tmp_path, Outage(fate=LATE, target=".first", step=1), is_killed=False)
 
 
 @pytest.mark.long
@@ -181,4 +181,4 @@ async def test_restore_reaches_the_reported_height_after_any_step(tmp_path: Path
     for step in itertools.count():
         if not await interrupt_and_restore(tmp_path / str(step), Outage(fate=fate, step=step), is_killed=is_killed):
             break
-    assert step >= 8, "the genesis, a directory, a snapshot, three segments and two heads need more writes"
+    assert step >= 8, "the genesis, a directory, a snapshot, three segments and their confirmations need more writes"

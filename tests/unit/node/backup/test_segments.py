@@ -273,7 +273,7 @@ async def test_a_second_copy_that_writes_at_the_same_time_stops_and_is_ignored(b
     copy = await bucket.node(second_copy()[:height])
 
     async def race(name: str) -> None:
-        if "/blocks/" in name:
+        if not name.endswith(".gz"):
             bucket.before_put = None
             with pytest.raises(DivergentHistory):
                 await copy.upload_through(height)
@@ -340,7 +340,10 @@ async def test_an_append_notices_an_emptied_bucket(bucket: Bucket, height: int) 
 async def test_a_lost_segment_is_not_taken_for_the_end_whatever_the_head_says(bucket: Bucket, head: str) -> None:
     late = await bucket.node(chain().bundles[:3])
     await bucket.filled(3, 5, 12)
-    await (bucket.lose("/blocks/") if head == "lost" else late.upload_through(3))
+    if head == "lost":
+        await bucket._store.delete_async([path for path in await bucket.paths("/") if not path.endswith(".gz")])
+    else:
+        await late.upload_through(3)
     await bucket.lose("/000000000004-")
     with pytest.raises(NotFound, match="no segment with block 4"):
         await bucket.source().blocks(4)
