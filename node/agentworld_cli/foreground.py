@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import dataclasses
 import gc
 import logging
 import os
@@ -90,10 +89,7 @@ async def _run(
 ) -> None:
     configure_logging(log_level)
     check_interpreter()
-    settings = read_config(path)
-    if roles is not None:
-        settings_dict = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()
-        settings = NodeConfig.from_dict(settings_dict)
+    settings = _read_config_with_roles(path, roles)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
     from agentworld_client.keys import load
     from agentworld_core.world.modules.sandbox import THREAD_STACK_BYTES
@@ -101,6 +97,7 @@ async def _run(
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
+    from agentworld_node.place import wait_for_own_settings
     from agentworld_node.sync.snapshot_recovery import recover_snapshot
     from agentworld_node.util.lazy_sandbox import LazySandbox
 
@@ -114,6 +111,11 @@ async def _run(
     sandbox = LazySandbox(Path(settings.data_folder))
     progress = StartupProgress()
     with StartupServer(settings, progress, access) as startup_server:
+        if not await wait_for_own_settings(settings, progress):
+            return
+        if path.is_file():  # noqa: ASYNC240 - nothing else runs yet, and a pipe can be read only once
+            # The operator replaces this file together with the settings. The former one names the original's Leases.
+            settings = _read_config_with_roles(path, roles)
         sandbox.check_engine()
         try:
             node = Node(settings, sandbox=sandbox, startup=progress, access_file=access)
@@ -139,6 +141,13 @@ async def _run(
                 node.network.peer_id,
             ),
         )
+
+
+def _read_config_with_roles(path: Path, roles: str | None) -> NodeConfig:
+    config = read_config(path)
+    if roles is None:
+        return config
+    return NodeConfig.from_dict(config.to_dict() | {"roles": [role.strip() for role in roles.split(",")]})
 
 
 def tune_garbage_collector() -> None:

@@ -144,6 +144,17 @@ class Instance:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Place:
+    """The pods that may start with these settings. It is empty outside Kubernetes.
+
+    ``accounts`` has the UIDs of their ServiceAccounts. A pod finds its own in the token at ``token_file``.
+    """
+
+    token_file: Annotated[str, text()] = ""
+    accounts: Annotated[tuple[str, ...], unique_strings(text(), 4096)] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeSettings:
     """The settings that the control plane writes to ``settings.json``, and that a running node reloads.
 
@@ -167,6 +178,7 @@ class NodeSettings:
     - ``restored``: the bucket from which the world was restored, if that is not its own bucket, and the last valid
       height in it.
     - ``instance``: what tells these nodes from a copy of them.
+    - ``place``: the pods that belong to the instance. It is read only at startup.
     """
 
     mempool: MempoolSpec = dataclasses.field(default_factory=MempoolSpec)
@@ -187,6 +199,7 @@ class NodeSettings:
     renewal: Renewal = Renewal()
     restored: RestoreSpec | None = None
     instance: Instance = Instance()
+    place: Place = Place()
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""

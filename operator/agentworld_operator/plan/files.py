@@ -12,13 +12,25 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agentworld_core.codec import decode
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE, LeaseConfig, NodeConfig, Renewal, SealedKeys
+from agentworld_core.planning.node_config import (
+    PEERS_FILE,
+    SETTINGS_FILE,
+    Instance,
+    LeaseConfig,
+    NodeConfig,
+    NodeSettings,
+    Place,
+    Renewal,
+    SealedKeys,
+)
 from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, build_node_config, build_node_settings
 from agentworld_core.signing import Ed25519Signer, key_id_of
+from agentworld_operator.decoding import decode_json
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, data_of, metadata, name_of, to_base64
 
@@ -30,6 +42,8 @@ KEYS_DIR = "/etc/agentworld/keys"
 IDENTITY_DIR = "/etc/agentworld/identity"
 SINKS_DIR = "/etc/agentworld/sinks"
 ACCESS_DIR = "/etc/agentworld/access"
+PLACE_DIR = "/etc/agentworld/place"
+TOKEN_FILE = "token"  # noqa: S105 - a file name, not a password
 GENESIS_FILE = "genesis.cbor"
 DIRECTORY_FILE = "directory.cbor"
 REKEY_FILE = "renewal.cbor"
@@ -52,7 +66,10 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
         # hash, and so restart every running pod.
         p2p_host="0.0.0.0",  # noqa: S104 - only the pod's own network
         p2p_port=world.spec.network.port,
-        announce=(node.address or _peer_address(topology, node, world.spec.network.port),),
+        # This address is for nodes in other namespaces. The World's own nodes prefer the one in the peers file.
+        announce=(
+            node.address or f"{_peer_host(topology, node)}.{world.metadata.namespace}.svc:{world.spec.network.port}",
+        ),
         http_host="0.0.0.0",  # noqa: S104
         http_port=HTTP_PORT,
         lease=dataclasses.replace(
@@ -65,11 +82,9 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
     )
 
 
-def _peer_address(topology: Topology, node: NodePlan, port: int) -> str:
-    """Return a validator's peer address as a DNS name, which stays the same when the pod's IP address changes."""
-    world = topology.world
-    host = f"{node.name}.{objects.peers_service(world.name)}.{world.metadata.namespace}.svc"
-    return f"{host}:{port}"
+def _peer_host(topology: Topology, node: NodePlan) -> str:
+    """Return a validator's DNS name without the namespace, so that a copy in another one cannot reach the original."""
+    return f"{node.name}.{objects.peers_service(topology.world.name)}"
 
 
 def follower_id(topology: Topology, kind: str) -> str:
@@ -124,7 +139,7 @@ def peers_document(
             "node_id": node.node_id,
             "peer_id": peer_ids[node.name],
             "addresses": [
-                _peer_address(topology, node, number)
+                f"{_peer_host(topology, node)}:{number}"
                 for number in dict.fromkeys((peer_ports.get(node.name, port), port))
             ],
             "roles": list(node.roles),
@@ -145,6 +160,8 @@ def node_config_map(
     restored: RestoreSpec | None = None,
     rekey: Renewal | None = None,
     remote_peers: Sequence[Object] = (),
+    instance: Instance | None = None,
+    place: Place | None = None,
 ) -> Object:
     """Build the ConfigMap with the nodes' configuration files, the peers file, and the settings that apply at runtime.
 
@@ -165,6 +182,8 @@ def node_config_map(
         sealed=sealed or SealedKeys(),
         restored=restored,
         renewal=rekey or Renewal(),
+        instance=instance or Instance(),
+        place=place or Place(),
     )
     data = {
         PEERS_FILE: peers_document(topology, peer_ids, peer_ports, remote_peers),
@@ -182,6 +201,14 @@ def node_config_map(
         "metadata": metadata(world.metadata, objects.node_config(world.name), component="config"),
         "data": data,
     }
+
+
+def read_settings(config_map: Mapping[str, Any]) -> NodeSettings:
+    """Return the settings in the nodes' ConfigMap, or the defaults if they are missing, damaged or too new."""
+    try:
+        return NodeSettings.from_dict(decode_json(config_map["data"][SETTINGS_FILE]))
+    except (LookupError, TypeError, ValueError, AgentWorldError):
+        return NodeSettings()
 
 
 def genesis_config_map(world: Metadata, encoded: bytes) -> Object:

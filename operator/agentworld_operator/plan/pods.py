@@ -134,9 +134,8 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             *_with_prefix(template.volumes),
         ],
     }
-    if needs_service_account(template):
-        # Own the deprecated alias too. Otherwise the API server would restore a removed name from it.
-        pod_spec["serviceAccountName"] = pod_spec["serviceAccount"] = files.follower_id(topology, kind)
+    # Own the deprecated alias too. Otherwise the API server would restore a removed name from it.
+    pod_spec["serviceAccountName"] = pod_spec["serviceAccount"] = files.follower_id(topology, kind)
     meta = metadata(world.metadata, name, component=kind)
     config = "".join(files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1])
     restarted = {key: value for key, value in world.metadata.annotations.items() if key == RESTARTED_AT}
@@ -169,11 +168,6 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
 
 def _protection_label(topology: Topology) -> dict[str, str]:
     return {objects.PROTECTED_LABEL: "true"} if topology.world.spec.is_protected else {}
-
-
-def needs_service_account(template: PodTemplate) -> bool:
-    """Return whether followers need their own ServiceAccount. They must not get a token of the namespace's default."""
-    return bool(template.service_account_annotations) or any(volume.projected for volume in template.volumes)
 
 
 def genesis_pod(topology: Topology, image: Image) -> Object:
@@ -303,16 +297,18 @@ def _common_mounts() -> list[dict[str, Any]]:
         {"name": DATA_VOLUME, "mountPath": files.DATA_DIR},
         {"name": "config", "mountPath": files.CONFIG_DIR, "readOnly": True},
         {"name": "genesis", "mountPath": files.GENESIS_DIR, "readOnly": True},
+        {"name": "place", "mountPath": files.PLACE_DIR, "readOnly": True},
         {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108
     ]
 
 
 def _config_volumes(world: str, config: str) -> list[dict[str, Any]]:
-    """Return the volumes for the genesis and for the node's configuration file, peers file and settings."""
+    """Return the volumes for the genesis and for the node's configuration file, peers file, settings and place."""
     items = [{"key": key, "path": key} for key in (config, PEERS_FILE, SETTINGS_FILE)]
     return [
         {"name": "config", "configMap": {"name": objects.node_config(world), "items": items, "defaultMode": 0o444}},
         {"name": "genesis", "configMap": {"name": objects.genesis_config(world), "defaultMode": 0o444}},
+        _PLACE_VOLUME,
     ]
 
 
@@ -341,6 +337,13 @@ def _probe(path: str, *, period: int, failures: int, internal: bool = False) -> 
         "failureThreshold": failures,
     }
 
+
+_PLACE_TOKEN = {"path": files.TOKEN_FILE, "audience": "agentworld.dev/place", "expirationSeconds": 86_400}
+_PLACE_VOLUME = {
+    "name": "place",
+    "projected": {"defaultMode": 0o440, "sources": [{"serviceAccountToken": _PLACE_TOKEN}]},
+}
+"""The volume from which a node learns the UID of its ServiceAccount. No server accepts the audience of this token."""
 
 _TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path, not a password
 _NAMESPACE = {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}

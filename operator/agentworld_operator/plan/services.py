@@ -22,7 +22,6 @@ from agentworld_core.planning.topology import (
     tolerated_faults,
 )
 from agentworld_operator.plan.files import HTTP_PORT, follower_id
-from agentworld_operator.plan.pods import needs_service_account
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata, selector
 
@@ -397,18 +396,15 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
     return access_objects if names else access_objects[:1]
 
 
-def follower_accounts(topology: Topology, deployments: Iterable[Object]) -> list[Object]:
-    """Build the ServiceAccounts of the gateways and observers that need one. They have no permissions.
-
-    An account stays while one of the existing ``deployments`` uses it, because its new template may be postponed.
-    """
-    in_use = [deployment["spec"]["template"]["spec"].get("serviceAccountName") for deployment in deployments]
-    accounts = []
-    for kind in follower_kinds(topology):
-        name, template = follower_id(topology, kind), follower_spec(topology.world, kind).template
-        if needs_service_account(template) or name in in_use:
-            accounts.append(_service_account(metadata(topology.world.metadata, name, component=kind), template))
-    return accounts
+def follower_accounts(topology: Topology) -> list[Object]:
+    """Build the ServiceAccounts of the gateways and observers. They have no permissions."""
+    world = topology.world
+    return [
+        _service_account(
+            metadata(world.metadata, follower_id(topology, kind), component=kind), follower_spec(world, kind).template
+        )
+        for kind in follower_kinds(topology)
+    ]
 
 
 def _service_account(meta: Mapping[str, Any], template: PodTemplate) -> Object:

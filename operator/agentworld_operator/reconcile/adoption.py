@@ -36,11 +36,14 @@ from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import read_bucket_height
 from agentworld_operator.reconcile.declaration import declared_hash, lacks_declared_rollback
+from agentworld_operator.reconcile.instance import may_be_unrecorded_copy
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import (
     FORMER_WORLDS,
+    INSTANCE,
     REACHED_HEIGHT,
+    RESTORED,
     UNCHECKED,
     WORLD_UID,
     Object,
@@ -182,6 +185,7 @@ async def _adopt_if_usable(scope: WorldScope, objects: list[Object], *, is_reque
             return AdoptionResult(blocker=(reasons.FORMER_WORLD, _NO_VOLUMES), retry_seconds=BUCKET_RETRY_SECONDS)
         # The recorded height makes the nodes download the blocks from the bucket instead of committing new ones.
         notes[REACHED_HEIGHT] = str(max(height, int(reached) if reached.isdecimal() else 0))
+        notes[INSTANCE] = RESTORED
     await scope.applier.annotate(config_map, notes)
     # The genesis comes first, because a World that owns it adopts the rest without these checks after a crash.
     return AdoptionResult(adopted=await _adopt(scope, sorted(objects, key=lambda obj: obj is not config_map)))
@@ -355,6 +359,9 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
         for obj in objects
         if obj["kind"] != "PersistentVolumeClaim" or label(obj, VALIDATOR_LABEL) not in validators_with_volume
     ]
+    config_map = _find_config_map(objects, names.genesis_config(world.name))
+    if config_map is not None and may_be_unrecorded_copy(config_map):
+        await applier.annotate(config_map, {INSTANCE: RESTORED})
     for obj in adopted:
         patch = owner_patch(obj, world.metadata, retain=retain)
         await applier.patch(obj, {"metadata": {**patch, "annotations": {WORLD_UID: world.metadata.uid}}})

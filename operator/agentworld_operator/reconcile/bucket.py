@@ -14,6 +14,7 @@ import urllib.request
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
+from agentworld_client.bucket.owners import Owners, read_owners
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
 from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
@@ -31,9 +32,11 @@ from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan.identity_grants import IdentityGrant, check_grant
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
+from agentworld_operator.plan.own_backup import OwnBackup, find_own_backup
 from agentworld_operator.plan.sinks import UNREADABLE, ca_bundle_of, service_of_url, translated_port
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.reconcile.declaration import declared_hash
+from agentworld_operator.reconcile.instance import find_instance
 from agentworld_operator.reconcile.read import read_referenced
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, data_of
@@ -370,21 +373,29 @@ async def describe_other_worlds(scope: WorldScope, *, own_hash: str = "") -> str
 
 async def read_bucket_height(scope: WorldScope, genesis_hash: str) -> int | None:
     """Return the height of a world's last block in the World's bucket, or None if the operator cannot read it."""
+    content = await _read_height_and_owners(scope, genesis_hash)
+    return None if content is None else content[0]
+
+
+async def _read_height_and_owners(scope: WorldScope, genesis_hash: str) -> tuple[int, Owners] | None:
     bucket = scope.world.spec.storage.object_store
     if bucket is None or not bucket.has_credentials:
         return None
     try:
         async with _open_own_bucket(scope, seconds=HEIGHT_TIMEOUT_SECONDS) as store:
             tip = await BucketSource(store, genesis_hash).tip()
+            owners = await read_owners(store, genesis_hash)  # afterwards, so that the writer of the tip is listed
     except AgentWorldError as error:
         # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
         log.info("failed to read the backup height from the bucket of World %s: %s", scope.world.name, error)
         return None
-    return 0 if tip is None else tip.height
+    return (0 if tip is None else tip.height), owners
 
 
-async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation) -> int | None:
-    """Return the height of the last block in the bucket of a hibernated World whose validators have all stopped.
+async def read_hibernated_backup(
+    scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation
+) -> OwnBackup | None:
+    """Return the height of the last own block in the bucket of a hibernated World whose validators have all stopped.
 
     Nodes upload their last blocks while they shut down, so none of them can report this height. Return None if the
     World is in any other state, has no genesis or no bucket, or if the operator cannot read the bucket.
@@ -392,4 +403,8 @@ async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, clus
     has_validator_pods = any(pod.exists for pod in cluster.validators.values())
     if nodes.genesis is None or not scope.world.spec.hibernated or has_validator_pods:
         return None
-    return await read_bucket_height(scope, nodes.genesis_hash)
+    content = await _read_height_and_owners(scope, nodes.genesis_hash)
+    if content is None:
+        return None
+    height, owners = content
+    return find_own_backup(owners, find_instance(scope), bucket_height=height)

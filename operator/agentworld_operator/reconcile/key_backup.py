@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Any
 
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest
 from agentworld_control.signature_collector import governance_signers
-from agentworld_core.errors import AgentWorldError, NotAvailable
-from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys
+from agentworld_core.errors import NotAvailable
+from agentworld_core.planning.node_config import SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
-from agentworld_operator.decoding import decode_json
+from agentworld_operator.plan.files import read_settings
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
@@ -42,7 +41,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
         },
         agent_seeds=agent_seeds,
     )
-    previous = _read_previous_backup(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
+    previous = read_settings(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).sealed
     try:
         signers = governance_signers(backend, topology)
         return seal(
@@ -51,14 +50,3 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
     except NotAvailable as error:
         log.warning("%s", error)
         return previous
-
-
-def _read_previous_backup(config: Mapping[str, Any]) -> SealedKeys:
-    """Return the key backup in the nodes' ConfigMap.
-
-    If the settings are missing, damaged or from a later release, return an empty backup, so that a new one is written.
-    """
-    try:
-        return NodeSettings.from_dict(decode_json(config["data"][SETTINGS_FILE])).sealed
-    except (LookupError, TypeError, ValueError, AgentWorldError):
-        return SealedKeys()

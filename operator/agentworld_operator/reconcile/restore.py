@@ -33,8 +33,10 @@ from agentworld_operator.reconcile.declaration import LATEST, declared_hash
 from agentworld_operator.reconcile.former_worlds import check_before_genesis, has_passed_check
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
+    INSTANCE,
     REACHED_HEIGHT,
     RESTORE_HEIGHT,
+    RESTORED,
     RESTORED_FROM,
     Object,
     data_of,
@@ -161,6 +163,7 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
+    genesis["metadata"]["annotations"][INSTANCE] = RESTORED
     declared_height = world.spec.restore.height if world.spec.restore else None
     genesis["metadata"]["annotations"][RESTORE_HEIGHT] = str(declared_height or LATEST)
     if world.spec.agent_key_secrets:

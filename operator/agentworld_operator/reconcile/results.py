@@ -11,6 +11,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Equivocation
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
+from agentworld_operator.plan.own_backup import OwnBackup
 from agentworld_operator.plan.readiness import serves_clients
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.access import AccessResult
@@ -63,7 +64,7 @@ class StepResults:
     changes: AppliedChanges | None
     evidence: Mapping[str, Equivocation] | None
     """The verified proofs that a validator voted twice, by content id."""
-    bucket_height: int | None
+    own_backup: OwnBackup | None
     """The last block in the bucket of a hibernated World. It is also None if the bucket cannot be read."""
     former_worlds: tuple[Condition, ...]
     """The finding that a new world's bucket holds a former world, or has not been checked for one."""
@@ -126,7 +127,7 @@ def assemble_facts(
         statuses=statuses,
         startups=nodes.startups,
         reached=nodes.reached,
-        bucket_height=results.bucket_height,
+        own_backup=results.own_backup,
         transfer_wait=changes.transfer.waiting_for if changes is not None else "",
         # Pods and volumes
         cluster=cluster,

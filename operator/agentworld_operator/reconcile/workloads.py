@@ -40,6 +40,7 @@ from agentworld_operator.reconcile.cleanup import (
 )
 from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange, ensure_followers
+from agentworld_operator.reconcile.instance import build_place, record_instance
 from agentworld_operator.reconcile.key_backup import build_key_backup
 from agentworld_operator.reconcile.routes import ensure_routes
 from agentworld_operator.reconcile.scope import WorldScope
@@ -120,6 +121,7 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     agent_seeds = await ensure_agent_seeds(scope)
     await _ensure_shared_objects(scope, nodes, sinks, agent_seeds=agent_seeds.seeds)
     result = await _ensure_nodes(scope, nodes)
+    await record_instance(scope)  # on the new volume claims
     directory = nodes.membership.in_force
     departed = await delete_departed_validators(scope, directory) if directory is not None else []
     await clear_force_annotations(scope, nodes, departed)
@@ -165,7 +167,15 @@ async def _ensure_shared_objects(
     applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
-    old_files = (applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
+    # The ServiceAccounts come first, because the settings list their UIDs.
+    access = services.follower_accounts(topology)
+    for node in scope.validators.values():
+        access += services.node_access(topology, node)
+    for obj in access:
+        await applier.ensure(obj)
+    instance = await record_instance(scope)
+    old_config = applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}
+    old_files = old_config.get("data") or {}
     remote_peers = _peers_of_other_parties(topology, nodes, old_files.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
@@ -176,6 +186,8 @@ async def _ensure_shared_objects(
         restored=scope.restored_from,
         rekey=scope.rekey,
         remote_peers=remote_peers,
+        instance=instance,
+        place=build_place(scope, instance, previous=files.read_settings(old_config)),
     )
     # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
     # its container restarts.
@@ -211,12 +223,9 @@ async def _ensure_shared_objects(
     gateways = applier.get_owned("Deployment", objects.follower_name(scope.world.name, "gateway"))
     budget = gateway_budget(scope.world, gateways, pods=applier.pods_of("gateway"), now_ms=scope.now_ms)
     desired += [budget] if budget else []
-    desired += services.follower_accounts(topology, applier.owned("Deployment").values())
-    for node in scope.validators.values():
-        desired += services.node_access(topology, node)
     for obj in desired:
         await applier.ensure(obj)
-    await _ensure_leases(scope, nodes, keep=desired)
+    await _ensure_leases(scope, nodes, keep=[*access, *desired])
 
 
 def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_json: str) -> list[Object]:

@@ -49,7 +49,7 @@ from agentworld_operator.reconcile.access import (
 )
 from agentworld_operator.reconcile.adoption import AdoptionResult, adopt_orphaned_objects
 from agentworld_operator.reconcile.apply import Applier
-from agentworld_operator.reconcile.bucket import read_hibernated_height
+from agentworld_operator.reconcile.bucket import read_hibernated_backup
 from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orphaned_resources
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import condition_of, post_world_event
@@ -173,7 +173,7 @@ async def _reconcile_valid_world(
     cluster = observe_cluster(scope, nodes, kube_nodes)
     evidence = await collect_evidence(scope, nodes)
     changed_artifacts = await compare_artifacts(scope, nodes.genesis)
-    bucket_height = await read_hibernated_height(scope, nodes, cluster)
+    own_backup = await read_hibernated_backup(scope, nodes, cluster)
     former_worlds = await recheck_bucket(scope, nodes, acting=acting)
 
     # 7. Delete at most one outdated validator pod. Step 5 of a later reconcile creates its successor.
@@ -195,7 +195,7 @@ async def _reconcile_valid_world(
         card=card,
         changes=changes,
         evidence=evidence,
-        bucket_height=bucket_height,
+        own_backup=own_backup,
         former_worlds=former_worlds,
         rollout=rollout,
     )

@@ -43,6 +43,8 @@ RESTORE_HEIGHT = "agentworld.dev/restore-height"
 """Annotation on the genesis ConfigMap of a restored world, with ``spec.restore.height`` at the time of the restore."""
 FORMER_WORLDS, UNCHECKED = "agentworld.dev/former-worlds", "unchecked"
 """Annotation on the genesis ConfigMap with the other worlds in the bucket, and its value until they are listed."""
+INSTANCE, RESTORED = "agentworld.dev/instance", "restored"
+"""Annotation with the record of ``reconcile.instance``, and its value until a restored genesis gets that record."""
 TEMPLATE_KEYS = "agentworld.dev/given"
 """Prefix of two annotations on volume claims, which end in ``-labels`` and ``-annotations``.
 

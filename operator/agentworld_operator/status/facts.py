@@ -19,6 +19,7 @@ from agentworld_core.planning.rollout import RolloutStep
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.keys import StoredKeys
 from agentworld_operator.plan.observation import ClusterObservation, LeaseHolder, can_vote, head_height
+from agentworld_operator.plan.own_backup import OwnBackup
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.status import milliseconds_of
@@ -58,8 +59,8 @@ class WorldFacts(ObservedWorld):
     """The signed card with which a party introduces itself to the other parties, or an empty string."""
     evidence: Mapping[str, Equivocation]
     """The verified proofs that a validator voted twice, by content id."""
-    bucket_height: int | None
-    """The last block in the bucket if the operator has read it, which it does only while no validator runs."""
+    own_backup: OwnBackup | None
+    """The last own block in the bucket if the operator has read it, which it does only while no validator runs."""
     unusable_references: tuple[str, ...] = ()
     """A message for an unusable CA bundle, and for each missing ConfigMap or Secret of a pod template."""
     transfer_wait: str
@@ -89,18 +90,16 @@ class WorldFacts(ObservedWorld):
         from the bucket is used.
         """
         summary = super().storage
-        if self.bucket_height is None:
+        if self.own_backup is None:
             return summary
-        is_incomplete = self.bucket_height < self.reached
+        height = self.own_backup.height
         message = (
-            f"the blocks after height {self.bucket_height} are not backed up, and exist only on the validators'"
+            f"the blocks after height {height} are not backed up, and exist only on the validators'"
             " volumes. Before you give up these volumes, set spec.hibernated to false until storage.bucketHeight shows"
             " that the bucket has the blocks"
         )
-        problem = message if is_incomplete else ""
-        return dataclasses.replace(
-            summary, bucket_complete=not is_incomplete, bucket_height=self.bucket_height, bucket_problem=problem
-        )
+        problem = self.own_backup.problem or (message if height < self.reached else "")
+        return dataclasses.replace(summary, bucket_complete=not problem, bucket_height=height, bucket_problem=problem)
 
     def pod(self, name: str) -> PodState:
         """Return the state of a validator's pod, which may not exist."""

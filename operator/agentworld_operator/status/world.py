@@ -338,7 +338,7 @@ def _is_bucket_height_known(facts: WorldFacts) -> bool:
 
     A new bucket may accept no block. The stored height is then that of the previous bucket, and must not be kept.
     """
-    if facts.storage.bucket_height or facts.bucket_height is not None:
+    if facts.storage.bucket_height or facts.own_backup is not None:
         return True
     is_listed = any(status.bucket_other_worlds is not None for status in facts.statuses.values())
     return is_listed and bool(facts.storage.bucket_problem)
@@ -349,7 +349,7 @@ def _unchecked_bucket_note(facts: WorldFacts) -> str:
     spec = facts.topology.world.spec
     is_stopped = spec.hibernated and not any(pod.exists for pod in facts.cluster.validators.values())
     store = spec.storage.object_store
-    if not (is_stopped and store and store.uses_workload_identity) or facts.bucket_height is not None:
+    if not (is_stopped and store and store.uses_workload_identity) or facts.own_backup is not None:
         return ""
     return (
         "the operator could not check that the last blocks are in the bucket. It needs a cloud identity of its own and"

@@ -465,7 +465,7 @@ def test_standalone_validator_with_a_custom_id_is_addressed_by_its_pod_name() ->
     assert identity["secret"]["secretName"] == "mine"
     assert identity["secret"]["items"] == [{"key": "id", "path": "identity.pem"}]
     assert files.validator_config(plan, node).node_id == "handmade"
-    assert '"hand.aurora-peers.default.svc:4001"' in files.peers_document(plan, {"hand": "12D3"}, {})
+    assert '"hand.aurora-peers:4001"' in files.peers_document(plan, {"hand": "12D3"}, {})
 
 
 def test_canary_requests_only_the_resources_that_the_new_pod_adds() -> None:

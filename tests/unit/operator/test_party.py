@@ -269,7 +269,7 @@ async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
 async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> None:
     harness = await founder()
     others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
-    assert addresses(harness) == ["aurora-0.aurora-peers.default.svc:4001", *others]
+    assert addresses(harness) == ["aurora-0.aurora-peers:4001", *others]
     assert config(harness, "aurora-0.json")["lease"]["kind"] == "none"
     assert [harness.kube.names(kind) for kind in ("Lease", "Role", "RoleBinding")] == [[], [], []]
     assert open_ports(harness, "aurora-validators", "ingress") == [4001]

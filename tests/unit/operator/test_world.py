@@ -259,7 +259,7 @@ async def test_each_node_gets_a_valid_configuration() -> None:
     ]
     assert NodeConfig.from_dict(json.loads(files["aurora-gateway.json"])).roles == ("gateway",)
     peers = json.loads(files["peers.json"])
-    assert next(peer["addresses"] for peer in peers) == ["aurora-0.aurora-peers.default.svc:4001"]
+    assert next(peer["addresses"] for peer in peers) == ["aurora-0.aurora-peers:4001"]
     assert all(peer["peer_id"].startswith("12D3Koo") for peer in peers)
 
 
