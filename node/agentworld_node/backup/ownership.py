@@ -164,9 +164,9 @@ class BucketOwnership:
         return "" if self.standing in (None, Standing.OWNER) else self.problem or _WAITING
 
     def note_upload_by_peer(self) -> None:
-        """Skip a poll, because the node that has just uploaded polls too. Another party would not object for us."""
+        """Skip a poll, because the node that has just uploaded polls too, unless it may belong to another party."""
         view = self._view
-        if not view.error and all(record.party == view.instance.party for record in view.owners.records):
+        if not view.error and not view.instance.party:
             view.next_look_at = time.monotonic() + POLL_SECONDS
 
     def check_records(self) -> None:
@@ -191,14 +191,16 @@ class BucketOwnership:
             raise NotOwner(self.blocker)
 
     async def run(self) -> None:
-        """Look at the records whenever that is due, until canceled. Errors are recorded in ``problem`` and retried."""
+        """Claim or defend the backup until canceled."""
         while True:
-            view = self._view
-            if view.spec is not None and view.instance.id and time.monotonic() >= view.next_look_at:
-                await self._try_look(view.spec, view)
+            await self.look_if_due()
             await asyncio.sleep(TICK_SECONDS)
 
-    async def _try_look(self, spec: ObjectStoreSpec, view: _View) -> None:
+    async def look_if_due(self) -> None:
+        """Look at the records if it is time. An error of the bucket is recorded in ``problem``, and retried later."""
+        view, spec = self._view, self._view.spec
+        if spec is None or not view.instance.id or time.monotonic() < view.next_look_at:
+            return
         before = self.blocker or self.problem
         try:
             async with self._lock:
