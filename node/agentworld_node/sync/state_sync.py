@@ -225,7 +225,7 @@ class StateSync:
         return offer.bundle, directories
 
     async def start_from_bucket(self, source: BucketSource) -> bool:
-        """Start the ledger from the latest snapshot in the bucket, and return whether that succeeded.
+        """Start the ledger from a recent snapshot in the bucket, and return whether that succeeded.
 
         Returns False if the bucket holds fewer than two snapshot intervals of blocks.
         """
@@ -234,8 +234,17 @@ class StateSync:
         if height < 2 * interval:
             return False
         later_directories = (await source.directories())[1:]
-        offer = SnapshotOffer(await source.block(height), tuple(content_id(encode(item)) for item in later_directories))
-        return await self._start_from(*await self._verify_offer(offer))
+        directory_ids, step = tuple(content_id(encode(item)) for item in later_directories), interval
+        while True:
+            offer = SnapshotOffer(await source.block(height), directory_ids)
+            try:
+                return await self._start_from(*await self._verify_offer(offer))
+            except (NotFound, StateMismatch) as error:
+                # A copy of a live bucket may have blocks that are newer than its snapshots and directories.
+                if height <= step:
+                    raise
+                log.warning("trying an earlier snapshot than that of block %d in the bucket: %s", height, error)
+                height, step = height - step, 2 * step
 
     async def _start_from(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
         """Download a verified block's snapshot, and start the ledger from it.
