@@ -34,6 +34,7 @@ from agentworld_cli.options import OutputOption
 from agentworld_cli.registry import ALIASES, GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_cli.release import checked_version, print_version
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
+from agentworld_client.projects import DATA_VARIABLE, selected_world_dir
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
@@ -60,7 +61,10 @@ class Command(TyperCommand):
     """
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. If it has the option --gateway, first decide which world it reaches, and how."""
+        """Run the command. If it has --gateway or --data, first decide which world it reaches, and how."""
+        has_data_option = any(param.envvar == DATA_VARIABLE for param in self.params)
+        if has_data_option and not any(ctx.params.get(name) for name in ("data", "world", "name")):
+            ctx.params["data"] = selected_world_dir()
         if ctx.params.keys() & {"gateway", "gateways"}:
             from agentworld_cli.default_gateway import use_project_gateway
             from agentworld_cli.owner_access import choose_access

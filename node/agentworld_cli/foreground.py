@@ -90,6 +90,7 @@ async def _run(
     configure_logging(log_level)
     check_interpreter()
     settings = _read_config_with_roles(path, roles)
+    _refuse_copy(path)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
     from agentworld_client.keys import load
     from agentworld_core.world.modules.sandbox import THREAD_STACK_BYTES
@@ -148,6 +149,15 @@ def _read_config_with_roles(path: Path, roles: str | None) -> NodeConfig:
     if roles is None:
         return config
     return NodeConfig.from_dict(config.to_dict() | {"roles": [role.strip() for role in roles.split(",")]})
+
+
+def _refuse_copy(config: Path) -> None:
+    """Raise InvalidField if the user starts a node of a copied world directory without a supervisor."""
+    node_dir = config.resolve().parent
+    if node_dir.parent.name == "nodes" and "AGENTWORLD_PARENT_PID" not in os.environ:
+        from agentworld_supervisor.instance import check_claimed  # It would stay in the memory of every node.
+
+        check_claimed(node_dir)
 
 
 def tune_garbage_collector() -> None:

@@ -20,7 +20,16 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from agentworld_client.projects import DATA_VARIABLE as DATA_VARIABLE  # noqa: PLC0414 - re-exported
-from agentworld_client.projects import INDEX_DIR, deployed_files, index_files, read_index, read_json_object, select_own
+from agentworld_client.projects import (
+    INDEX_DIR,
+    deployed_files,
+    index_files,
+    is_copy,
+    read_index,
+    read_json_object,
+    select_own,
+    selected_world_dir,
+)
 from agentworld_client.util.files import user_data_dir
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
@@ -88,7 +97,7 @@ def world_dir_by_name(name: str, data: Path | None, *, prefer_running: bool = Fa
     own = [world for world in project_worlds() if world in worlds]
     if own:
         worlds = [world for world in worlds if world in own or world.folder == default_dir]
-    if prefer_running:
+    if prefer_running and not is_copy(default_dir):  # The running world of that name may be its original.
         worlds = [world for world in worlds if world.running] or worlds
     if not worlds or any(world.folder == default_dir for world in worlds):
         if own:
@@ -163,6 +172,12 @@ def project_world() -> LocalWorld | None:
     return next(iter(project_worlds()), None)
 
 
+def selected_world() -> LocalWorld | None:
+    """Return the world in ``selected_world_dir``. No other world may take its place, even if it is stopped."""
+    world_dir = selected_world_dir()
+    return None if world_dir is None else local_world(world_dir)
+
+
 def rule_files_of(world_dir: Path) -> list[Path]:
     """Return the existing Python files that ``dev`` has deployed to a world, the most recent first."""
     return [file for file in deployed_files(world_dir) if file.suffix == ".py" and file.is_file()]
@@ -232,7 +247,10 @@ def only_running_world_dir(*, command: str = "down") -> Path:
 async def node_url(node_id: str) -> str:
     """Return the URL of a node of a local world, or raise NotFound with a list of the available nodes."""
     node_ids: list[str] = []
-    for world in dict.fromkeys([*project_worlds(), *local_worlds()]):  # copies of a project have the same node IDs
+    worlds = [*project_worlds(), *local_worlds()]  # copies of a project or of a world have the same node IDs
+    if (selected := selected_world()) is not None:
+        worlds = [selected, *(world for world in worlds if world.name != selected.name)]
+    for world in dict.fromkeys(worlds):
         state = await _fetch_state(world.folder)
         for node in () if state is None else state.nodes:
             if node.node_id == node_id and node.url:

@@ -9,9 +9,12 @@ Every command imports this module, so it must stay cheap to import.
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import json
 import os
 import shlex
+import stat
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -25,6 +28,7 @@ INDEX_DIR = ".known"
 # Files in the directory of a world.
 RECORD_FILE = "supervisor.json"
 LOCK_FILE = "lock"
+INSTANCE_FILE = "instance.json"
 ORIGINS_FILE = "deployments/dev-origins.json"
 
 
@@ -42,7 +46,7 @@ class IndexedWorld(NamedTuple):
     @property
     def has_default_port(self) -> bool:
         """Whether the world is running at the default address, with or without TLS."""
-        return self.gateway.replace("https:", "http:") == DEFAULT_GATEWAY
+        return _is_default(self.gateway)
 
     def describe(self) -> str:
         """Name the world by its project, because copies of a project have worlds with the same name."""
@@ -52,14 +56,24 @@ class IndexedWorld(NamedTuple):
 def choose_gateway() -> tuple[str, str]:
     """Return the gateway to use if none is given, and a notice if it serves a world that is not this project's.
 
-    Raises NotAvailable if the project's world is stopped and another project's has the default port, and InvalidField
-    if the project has several running worlds and none has that port.
+    Raises NotAvailable if the selected world or the project's world is stopped and another one could answer instead,
+    and InvalidField if the project has several running worlds and none has the default port.
     """
     worlds = read_index()
     own = select_own(worlds)
     default = next((world for world in worlds if world.has_default_port), None)
-    named_dir = os.environ.get(DATA_VARIABLE)
-    if default and (default in own or (named_dir and Path(named_dir).resolve() == default.folder.resolve())):
+    if (selected := selected_world_dir()) is not None:
+        if gateway := _running_gateway(selected):
+            return DEFAULT_GATEWAY if _is_default(gateway) else gateway, ""
+        if default or is_copy(selected):
+            port = " --port 0" if default else ""
+            raise NotAvailable(
+                f"the world in {selected} is not running",
+                remedy=f"start it with `agentworld up{port} --data {shlex.quote(str(selected))}`."
+                " To use another world, set AGENTWORLD_GATEWAY",
+            )
+        return DEFAULT_GATEWAY, ""
+    if default in own:
         return DEFAULT_GATEWAY, ""
     running = [world for world in own if world.gateway]
     if len(running) > 1:
@@ -79,6 +93,34 @@ def choose_gateway() -> tuple[str, str]:
     return DEFAULT_GATEWAY, f"using {default.describe()} at {default.gateway}"
 
 
+def _is_default(gateway: str) -> bool:
+    return gateway.replace("https:", "http:") == DEFAULT_GATEWAY
+
+
+def _running_gateway(folder: Path) -> str:
+    return read_json_object(folder / RECORD_FILE).get("gateway", "") if is_running(folder) else ""
+
+
+def selected_world_dir() -> Path | None:
+    """Return the directory in AGENTWORLD_DATA, or else the copied world directory that contains the current one."""
+    if named_dir := os.environ.get(DATA_VARIABLE):
+        return Path(named_dir)
+    try:
+        current = Path.cwd()
+    except FileNotFoundError:
+        return None
+    return next(filter(is_copy, (current, *current.parents)), None)
+
+
+def is_copy(folder: Path) -> bool:
+    """Return whether a directory has a world that was restored or copied, or that has not run at this path yet."""
+    if not all(os.path.exists(folder / name) for name in ("world.json", "genesis.cbor", "keys")):
+        return False
+    last_path = os.path.dirname(str(read_json_object(folder / "settings.json").get("secretsFolder", "")))
+    has_run_here = bool(last_path) and os.path.realpath(last_path) == os.path.realpath(folder)
+    return not has_run_here or bool(read_json_object(folder / INSTANCE_FILE).get("is_restored"))
+
+
 def read_index() -> list[IndexedWorld]:
     """Return the recorded worlds whose directories still exist."""
     worlds = []
@@ -86,7 +128,7 @@ def read_index() -> list[IndexedWorld]:
         entry = read_json_object(path)
         if os.path.isdir(str(entry.get("folder", ""))):
             folder = Path(entry["folder"])
-            gateway = read_json_object(folder / RECORD_FILE).get("gateway", "") if is_running(folder) else ""
+            gateway = _running_gateway(folder)
             worlds.append(IndexedWorld(folder, entry.get("project", ""), entry.get("started_in", ""), gateway))
     return worlds
 
@@ -136,9 +178,25 @@ def is_running(folder: Path) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
-        return True
+        return not _is_locked_elsewhere(folder, descriptor)
     finally:
         os.close(descriptor)
+    return False
+
+
+def _is_locked_elsewhere(folder: Path, descriptor: int) -> bool:
+    """Return whether the holder of a lock file has opened it in another directory. Only Linux can tell.
+
+    After ``cp -al``, a copy has the same lock file as its original.
+    """
+    status, pid = os.fstat(descriptor), os.pread(descriptor, 32, 0).strip()
+    if status.st_nlink == 1 or not pid.isdigit():
+        return False
+    for link in glob.iglob(f"/proc/{int(pid)}/fd/*"):
+        with contextlib.suppress(OSError):  # the descriptor has just been closed
+            # Only the holder has the file open for writing, which the mode of the link shows.
+            if os.path.samestat(os.stat(link), status) and os.lstat(link).st_mode & stat.S_IWUSR:
+                return not folder.samefile(os.path.dirname(os.readlink(link)))
     return False
 
 

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 from agentworld_client.credentials import Endpoint
+from agentworld_client.projects import is_copy
 from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
@@ -122,12 +123,39 @@ class Fleet:
     def check_entry_port(self) -> None:
         """Raise InvalidField if the port for clients is in use by another program."""
         if not is_free(self._entry_port):
+            remedy = "stop that program, or choose another port (0 selects any free port)"
+            if is_copy(self._world_dir.folder):
+                remedy = "that may be the original of this world. To run a copy next to it, add --port 0"
             raise InvalidField(
                 "is already in use by another program",
                 field="--port",
                 value=self._entry_port,
-                remedy="stop that program, or choose another port (0 selects any free port)",
+                remedy=remedy,
             )
+
+    def check_announced_ports(self, topology: Topology) -> None:
+        """Raise InvalidField if the port of one of a party's addresses is in use.
+
+        The node of a copy would keep trying to listen there, and take the port when the original's node restarts.
+        """
+        for node in topology.nodes:
+            if node.address and not is_free(bind_address(node.address)[1]):
+                raise InvalidField(
+                    "has a port that is already in use, possibly by the original of this party",
+                    field="spec.join.addresses",
+                    value=node.address,
+                    remedy="run a copy on another machine. To replace the original, stop it first",
+                )
+
+    def replace_ports(self) -> None:
+        """Give all nodes of a copy new ports. The original's nodes would answer at the old ones, with the same keys."""
+        old_ports = {port for config in self.configs for port in (config.http_port, config.p2p_port)}
+        new_ports = (port for port in iter(free_port, None) if port not in old_ports)
+        for node_id, config in self._configs.items():
+            self._configs[node_id] = dataclasses.replace(config, http_port=next(new_ports), p2p_port=next(new_ports))
+            self._world_dir.save_internal_port(node_id, None)
+        self._world_dir.save_entry_port(self._entry_port)
+        self._save()
 
     def configure(self, topology: Topology, nodes: Iterable[NodePlan], directory: Directory | None = None) -> None:
         """Assign ports to these nodes, and write their configurations, the shared settings and the list of peers.

@@ -11,7 +11,6 @@ therefore replaces the record regularly, so that an old record describes a file 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import dataclasses
 import hashlib
 import json
@@ -19,19 +18,20 @@ import logging
 import os
 import re
 import secrets
+import shlex
 import struct
 from pathlib import Path
 
-from agentworld_client.projects import read_json_object
+from agentworld_client.projects import INSTANCE_FILE, read_json_object
 from agentworld_client.util.files import atomic_writer
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
 from agentworld_core.planning.node_config import SETTINGS_FILE, Instance
 from agentworld_supervisor import layout
 
 log = logging.getLogger(__name__)
 
-INSTANCE_FILE = "instance.json"
 # A clone of a virtual machine may keep the first ID. Only root can read the second.
 _MACHINE_ID_FILES = (Path("/etc/machine-id"), Path("/sys/class/dmi/id/product_uuid"))
 _MAX_WRITE_NS = 5 * 10**9
@@ -97,10 +97,26 @@ def is_unclaimed_copy(folder: Path) -> bool:
     return not configured or not all(map(_last_ran_here, configured))
 
 
+def check_claimed(node_dir: Path) -> None:
+    """Raise InvalidField if a node is in a copied world directory, and still has the original's configuration."""
+    folder = node_dir.parent.parent
+    if (folder / "world.json").exists() and (is_unclaimed_copy(folder) or not _is_configured_here(node_dir)):
+        raise InvalidField(
+            "is in a copy of a world directory, and would use the files and the nodes of the original",
+            field="--config",
+            remedy=f"start the copy with `agentworld up --port 0 --data {shlex.quote(str(folder))}`",
+        )
+
+
+def _is_configured_here(node_dir: Path) -> bool:
+    """Return whether a node's configuration names the genesis of the world directory that contains it."""
+    genesis_file = Path(str(read_json_object(node_dir / "config.json").get("genesis_file")))
+    return genesis_file.parent.resolve() == node_dir.parent.parent.resolve()
+
+
 def _last_ran_here(node_dir: Path) -> bool:
     """Return whether the configuration and the log of a node show no sign of having been copied."""
-    configured_dir = Path(str(read_json_object(node_dir / "config.json").get("data_folder"))).parent
-    if configured_dir.resolve() != node_dir.resolve():
+    if not _is_configured_here(node_dir):
         return False
     try:
         with (node_dir / "log").open("rb") as file:
@@ -156,6 +172,8 @@ def _find_place(folder: Path, descriptor: int) -> _Place:
 
 def _creation_time(descriptor: int) -> int:
     """Return when an open file was created, in nanoseconds, or 0 if the system does not tell."""
+    import ctypes  # `up` must first be able to report that this Python lacks it
+
     # On Linux, os.stat lacks this time.
     statx, result = getattr(ctypes.CDLL(None), "statx", None), ctypes.create_string_buffer(_STATX.size)
     if statx is None or statx(descriptor, b"", _AT_EMPTY_PATH, _STATX_BTIME, result) != 0:

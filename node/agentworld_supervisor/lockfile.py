@@ -28,7 +28,7 @@ from agentworld_client.projects import is_running as is_running  # noqa: PLC0414
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
-from agentworld_supervisor.files import write_file
+from agentworld_supervisor.files import locked, write_file
 from agentworld_supervisor.status import known_fields
 
 _DELETED_SUFFIX = " (deleted)"
@@ -73,6 +73,7 @@ class SupervisorLock:
     def acquire(self) -> None:
         """Take the lock and write our process ID into the file. Raise AlreadyRuns if another process holds the lock."""
         try:
+            self._remove_leftovers()
             descriptor = os.open(self._folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             if not _try_lock(descriptor):
                 owner = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
@@ -90,6 +91,18 @@ class SupervisorLock:
                 error, "failed to acquire the supervisor's lock", path=self._folder / LOCK_FILE
             ) from error
         self._descriptor = descriptor
+
+    def _remove_leftovers(self) -> None:
+        """Delete the record of a killed supervisor or of a copy's original, and a lock file with another hard link.
+
+        The record would count as valid once we hold the lock.
+        """
+        path = self._folder / LOCK_FILE
+        with locked(self._folder):  # Otherwise, we could delete the lock file that another process has just created.
+            if not is_running(self._folder):
+                remove_record(self._folder)
+                if path.exists() and path.stat().st_nlink > 1:
+                    path.unlink()
 
     def check(self, marker: Path) -> None:
         """Raise WorldDirDeleted if the world directory is no longer the one that was locked.

@@ -249,19 +249,21 @@ def start_time(pid: int) -> str | None:
 
 
 def last_line(path: Path, *, since: int = 0, limit: int = 4096) -> str:
-    """Return the last non-empty line of a log, truncated to 500 characters, or "" if there is none.
+    """Return the last non-empty line of a log, truncated to 500 characters, or "" if there is none."""
+    lines = last_lines(path, since=since, limit=limit)
+    return next((line.strip()[:500] for line in reversed(lines) if line.strip()), "")
 
-    Only the last ``limit`` bytes are read, and none before the byte offset ``since``.
-    """
+
+def last_lines(path: Path, *, since: int, limit: int) -> list[str]:
+    """Return the lines in the last ``limit`` bytes of a log, but none before the byte offset ``since``."""
     try:
         with path.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
             # If the log is shorter than that offset, it has been rotated in the meantime.
             file.seek(max(since if since <= size else 0, size - limit))
-            lines = file.read().decode(errors="replace").splitlines()
+            return file.read().decode(errors="replace").splitlines()
     except OSError:
-        return ""
-    return next((line.strip()[:500] for line in reversed(lines) if line.strip()), "")
+        return []
 
 
 async def _terminate(pid: int, started: str) -> None:

@@ -44,7 +44,7 @@ They change constantly during a start or a key rotation, and the tables of nodes
 # These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
 # settle fail on a problem. Unreachable or slow validators may recover automatically. A world with a wrong clock, a
 # nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
-# corrected rules.
+# corrected rules. A rehearsal with a copy must not make the commands of its original fail.
 _WARNING_REASONS = (
     reasons.NODES_NOT_READY,
     reasons.QUORUM_LOST,
@@ -52,6 +52,7 @@ _WARNING_REASONS = (
     CLOCKS_DIFFER,
     reasons.STATE_NEARLY_FULL,
     reasons.BEAT_POSTPONED,
+    reasons.WORLD_COPIED,
 )
 _ACCESS_WARNING_REASONS = (reasons.ACCESS_PENDING, reasons.NODES_UNREACHABLE, reasons.CERTIFICATE_EXPIRING_SOON)
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from agentworld_client.credentials import Endpoint
 from agentworld_client.governance import subscription_warnings
 from agentworld_client.links import add_audiences
+from agentworld_client.projects import is_copy
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, as_agentworld_error
@@ -44,11 +45,12 @@ from agentworld_core.planning.topology import Topology
 from agentworld_supervisor.access_secrets import claim_stored_secrets, save_access_secrets
 from agentworld_supervisor.agent_keys import AgentKeyKeeper
 from agentworld_supervisor.control_server import ControlServer
+from agentworld_supervisor.copies import separate_files
 from agentworld_supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
 from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.former_worlds import check_may_create, check_nothing_to_restore
 from agentworld_supervisor.genesis_modules import load_genesis_modules
-from agentworld_supervisor.instance import claim_instance, renew_record
+from agentworld_supervisor.instance import claim_instance, is_unclaimed_copy, renew_record
 from agentworld_supervisor.lockfile import (
     SupervisorLock,
     SupervisorRecord,
@@ -177,8 +179,6 @@ class Supervisor:
         self._lock.acquire()
         control = ControlServer(self)
         try:
-            # A supervisor that was killed has left a record with a URL at which nothing listens.
-            remove_record(self._world_dir.folder)
             self._declared, outcomes = self._merge(manifests)
             modules = self._genesis_modules(self._declared, config_maps)
             await check_nothing_to_restore(self._declared.world, self._world_dir, secrets=secrets or {})
@@ -186,7 +186,7 @@ class Supervisor:
             for node_id in await fleet.terminate_leftovers():
                 log.warning("stopped node %s, which a previous supervisor had left running", node_id)
             fleet.check_entry_port()
-            fleet.instance = claim_instance(self._world_dir.folder, self._declared.topology().party)
+            self._claim_world_dir(fleet)
             if self._load_stored_state(manifests) is None:
                 self._modules.forget_undeclared()  # A lost manifest must not deactivate its module.
             claim_stored_secrets(self._world_dir)
@@ -216,6 +216,16 @@ class Supervisor:
             await control.stop()
             await self._share_links.close()
             self._lock.release()
+
+    def _claim_world_dir(self, fleet: Fleet) -> None:
+        """Give the nodes their instance, and separate a copy from its original."""
+        folder, topology = self._world_dir.folder, self._declared.topology()
+        if is_unclaimed_copy(folder):  # The claim comes afterwards, so that a crash repeats these steps.
+            separate_files(self._world_dir)
+            fleet.replace_ports()
+        fleet.instance = claim_instance(folder, topology.party)
+        if fleet.instance.is_restored:
+            fleet.check_announced_ports(topology)
 
     async def _wait_for_signatures(
         self, reconciler: WorldReconciler, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
@@ -416,12 +426,12 @@ class Supervisor:
         """Create the manager of the node processes, and choose the port for clients.
 
         If no port was requested, use that of the previous run, or else that of the World's gateway service. For port 0,
-        prefer that of the previous run if it is free.
+        prefer that of the previous run if it is free, unless that was a run of this copy's original.
         """
         port, previous_port = self._port, last_port(self._world_dir.folder, declared.world.name)
         if port is None:
             port = previous_port or declared.world.spec.gateway.service.port
-        elif port == 0 and previous_port is not None and is_free(previous_port):
+        elif port == 0 and previous_port and is_free(previous_port) and not is_unclaimed_copy(self._world_dir.folder):
             port = previous_port
         return Fleet(self._world_dir, entry_port=port)
 
@@ -529,11 +539,7 @@ class Supervisor:
             else:
                 marker = self._world_dir.genesis_file.name
             copies = await asyncio.to_thread(running_copies, self._world_dir.folder, marker)
-            self._copy_warnings = [
-                f"a copy of this world is running in {folder} (process {pid}). Both copies sign with the same keys, "
-                f"and their histories diverge; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
-                for pid, folder in copies
-            ]
+            self._copy_warnings = [_describe_copy(self._world_dir.folder, folder, pid) for pid, folder in copies]
         return self._copy_warnings
 
     def _publish_record(self, control: ControlServer, url: str) -> None:
@@ -547,6 +553,17 @@ class Supervisor:
             version=metadata.version("agent-world"),
         )
         write_record(self._world_dir.folder, record)
+
+
+def _describe_copy(own: Path, other: Path, pid: int) -> str:
+    """Describe another directory that runs the same world. The remedy never names one that may be the original."""
+    copies = [folder for folder in (own, other) if is_copy(folder)]
+    target = shlex.quote(str(copies[0])) if len(copies) == 1 else "DIR"
+    subject = "the original" if copies == [own] else "a copy"
+    return (
+        f"{subject} of this world is running in {other} (process {pid}). Both sign with the same keys, and their"
+        f" histories diverge; stop the copy with `agentworld down --data {target}`"
+    )
 
 
 def _planned_directory(directory: Directory, topology: Topology) -> Directory:

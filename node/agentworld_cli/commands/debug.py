@@ -24,7 +24,13 @@ from agentworld_cli.debug.target import FIELD, parse_target, resolve_target
 from agentworld_cli.debug.terminal import lend_terminal
 from agentworld_cli.dev.target import DEV_WORLDS_DIR
 from agentworld_cli.formats import Output, print_line
-from agentworld_cli.local_worlds import default_base_dir, project_world, rule_files_of, world_dir_for_gateway
+from agentworld_cli.local_worlds import (
+    default_base_dir,
+    project_world,
+    rule_files_of,
+    selected_world,
+    world_dir_for_gateway,
+)
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, OutputOption, Settings, SourceOption
 from agentworld_cli.output import errors
 from agentworld_cli.progress import progress_bar
@@ -149,7 +155,7 @@ def _check_range(context: typer.Context, files: list[Path], *, first: int, last:
 
 def _stopped_world_dir() -> Path | None:
     """Return the directory of the project's world if it is stopped. The command then reads it instead of a gateway."""
-    world = project_world()
+    world = selected_world() or project_world()
     return world.folder if world and not world.running else None
 
 

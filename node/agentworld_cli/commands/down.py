@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_cli.options import Data, RunningWorld
-from agentworld_supervisor.processes import last_line
+from agentworld_supervisor.processes import last_lines
 from agentworld_supervisor.waiting import stop_world
+
+_MAX_LOG_BYTES = 64 * 1024
 
 
 @command(app)
@@ -27,20 +30,23 @@ async def down(
     """
     world_dir = world_dir_by_name(world, data, prefer_running=True) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
+    # The log of a suspended or removed node ends with the result of an earlier run.
+    log_sizes = {file: file.stat().st_size for file in sorted(world_dir.glob("nodes/*/log"))}
     if not await stop_world(world_dir):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
-    if bucket_problem := _incomplete_backup_warning(world_dir):
+    if bucket_problem := _incomplete_backup_warning(log_sizes):
         message = f"{message}\nkeep the data directory: {bucket_problem}"
     return Answer(
         {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}, lambda: print_line(message)
     )
 
 
-def _incomplete_backup_warning(world_dir: Path) -> str:
-    """Return the warning about an incomplete bucket backup that a stopped world's nodes logged last.
+def _incomplete_backup_warning(log_sizes: Mapping[Path, int]) -> str:
+    """Return the warning about an incomplete bucket backup that the nodes logged after their logs had these sizes.
 
     Returns an empty string if no node logged one, or if any node logged that the backup is complete.
     """
-    last_lines = [last_line(file).partition("the bucket ") for file in sorted(world_dir.glob("nodes/*/log"))]
-    warnings = [f"the bucket {text}" for _, _, text in last_lines if text.startswith("lacks ")]
-    return warnings[0] if warnings and not any(text.startswith("has all ") for _, _, text in last_lines) else ""
+    lines = [line for file, size in log_sizes.items() for line in last_lines(file, since=size, limit=_MAX_LOG_BYTES)]
+    texts = [line.partition("the bucket ")[2] for line in lines]
+    warnings = [f"the bucket {text}" for text in texts if text.startswith("lacks ")]
+    return warnings[0] if warnings and not any(text.startswith("has all ") for text in texts) else ""

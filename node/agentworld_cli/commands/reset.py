@@ -19,6 +19,7 @@ from agentworld_cli.output import errors
 from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_supervisor import layout
+from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.waiting import stop_world
 from agentworld_supervisor.world_dir import WorldDir
@@ -43,8 +44,10 @@ def reset(
         _confirm(target)
     if is_running(target.folder):
         asyncio.run(stop_world(target.folder))
-    foreign_files = clear_world(target.folder)
     port = "" if target.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(target.gateway).port}"
+    if port and is_unclaimed_copy(target.folder):
+        port = " --port 0"  # the last port is that of the original
+    foreign_files = clear_world(target.folder)
     message = f"deleted; start over with: agentworld up {world_arguments(target.folder)}{port}"
     if foreign_files:
         message = f"kept these files, which do not belong to the world: {', '.join(foreign_files)}\n{message}"

@@ -25,6 +25,7 @@ from agentworld_node.maintenance.inventory import Amount
 from agentworld_node.maintenance.pins import PinInfo, add_pin, list_pins, remove_pin
 from agentworld_node.maintenance.repair import NON_BLOB_COUNTERS
 from agentworld_node.maintenance.repair import repair as repair_folder
+from agentworld_supervisor.copies import separate_node_data
 
 store_app = command_group(
     "store",
@@ -95,6 +96,7 @@ async def repair(
     Examples:
         agentworld store repair --node-data ./data --from http://127.0.0.1:8080
     """
+    separate_node_data(data)
     async with AsyncExitStack() as stack:
         opened_sources = {
             location: await stack.enter_async_context(open_source(location)) for location in sources or ()
@@ -140,6 +142,7 @@ def gc(
 
     Exits with code 1 if the needed blobs exceed --max-bytes, or if they cannot be determined.
     """
+    separate_node_data(data)
     report = collect(data, max_bytes=max_bytes, dry_run=dry_run)
 
     def print_text() -> None:
@@ -195,6 +198,7 @@ def add(
     note: Annotated[str, typer.Option("--note", help="The reason for the pin.")] = "",
 ) -> Answer:
     """Pin a block (with its parts and snapshot), a snapshot or a blob, so that it is kept until you remove the pin."""
+    separate_node_data(data)
     pinned = add_pin(data, target, note=note)
 
     def print_text() -> None:
@@ -211,6 +215,7 @@ def remove(
     target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="The pinned height or hash.")], data: DataOption
 ) -> Answer:
     """Remove a pin. Data that only this pin kept can then be garbage-collected."""
+    separate_node_data(data)
     pin = remove_pin(data, target)
     return Answer({"hash": pin.hash, "removed": True}, lambda: console.print(f"{pin.hash} is no longer pinned"))
 

@@ -44,10 +44,12 @@ from agentworld_cli.world_view import (
     print_links,
     ticket_command,
 )
+from agentworld_client.projects import is_copy, selected_world_dir
 from agentworld_client.util.child_process import agentworld_command
 from agentworld_client.util.extras import native_notice
 from agentworld_client.util.input_files import STANDARD_INPUT, read_file
 from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
+from agentworld_control.conditions import NOT_BACKED_UP, WORLD_COPIED
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
 from agentworld_node.config_files import read_settings
@@ -136,6 +138,7 @@ async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[byt
         *applied.notices,
         *state.describe_resources("Waiting"),
         *state.access_problems,
+        *(note for note in state.notes if note.startswith((WORLD_COPIED, NOT_BACKED_UP)) and is_copy(choice.folder)),
     ]
 
 
@@ -299,9 +302,11 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
     variables = {}
     if shutil.which("agentworld") is None or (elsewhere and "VIRTUAL_ENV" in os.environ):
         variables["PATH"] = f"{shlex.quote(str(Path(sys.executable).parent))}:$PATH"
-    if state.gateway != implied_gateway():
+    # The variables may still be set for another world, such as the original of this one.
+    if state.gateway != implied_gateway() or os.environ.get("AGENTWORLD_GATEWAY", "") not in ("", state.gateway):
         variables["AGENTWORLD_GATEWAY"] = state.gateway
-    if Path(state.data).parent != default_base_dir().absolute():
+    world_dir = Path(state.data)
+    if world_dir != default_base_dir().absolute() / state.world or selected_world_dir() not in (None, world_dir):
         variables[DATA_VARIABLE] = shlex.quote(state.data)
     lines = [f"export {' '.join(f'{name}={value}' for name, value in variables.items())}"] if variables else []
     if state.has_tickets:
@@ -314,5 +319,6 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
             """ agent.register '{"position": [0, 0]}' agent.move '{"to": [3, 4]}'"""
         )
     lines += ["agentworld status", f"agentworld verify --replay --genesis-hash {state.genesis_hash}"]
-    name = "" if DATA_VARIABLE in variables else f" {world_arguments(Path(state.data))}"
+    # If the user skips the export or changes terminals, a plain `down` would stop the original of a copy.
+    name = "" if DATA_VARIABLE in variables and not is_copy(world_dir) else f" {world_arguments(world_dir)}"
     return [*lines, f"agentworld down{name}"]

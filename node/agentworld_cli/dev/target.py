@@ -21,6 +21,7 @@ from agentworld_cli.local_worlds import (
     loopback_port,
     project_of,
     project_worlds,
+    selected_world,
     world_arguments,
     world_dir_for_gateway,
 )
@@ -104,7 +105,9 @@ def _running_error(own: LocalWorld, *, field: str) -> InvalidField:
 
 
 def _find_running_world() -> LocalWorld | None:
-    """Return the world that ``up`` runs for the current project, or else the world on the default port."""
+    """Return the selected world, or the one that ``up`` runs for the current project, or that on the default port."""
+    if (selected := selected_world()) is not None:
+        return selected if selected.running else None
     for world in project_worlds():
         if world.running and world.folder.parent.name != DEV_WORLDS_DIR:
             return world

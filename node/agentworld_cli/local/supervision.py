@@ -9,8 +9,9 @@ from pathlib import Path
 from agentworld_node.storage.format_v1 import migration_notice, needs_migration
 from agentworld_node.util.logs import LogFormatter
 from agentworld_supervisor.access_secrets import claim_stored_secrets
+from agentworld_supervisor.copies import break_hard_link
 from agentworld_supervisor.layout import data_dirs
-from agentworld_supervisor.lockfile import SupervisorLock
+from agentworld_supervisor.lockfile import SupervisorLock, is_running
 from agentworld_supervisor.world_dir import WorldDir
 
 MAX_LOG_BYTES = 8 * 1024 * 1024
@@ -18,6 +19,8 @@ MAX_LOG_BYTES = 8 * 1024 * 1024
 
 def log_to_file(path: Path) -> None:
     """Send the log of this process to a size-limited, rotating file."""
+    if not is_running(path.parent):
+        break_hard_link(path, path.parent)
     handler = logging.handlers.RotatingFileHandler(path, maxBytes=MAX_LOG_BYTES, backupCount=1)
     handler.setFormatter(LogFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])

@@ -137,3 +137,20 @@ async def test_dev_names_the_world_of_a_renamed_project_while_another_project_ru
     os.rmdir("../old")
     add_world("../copy", DEFAULT_GATEWAY)
     assert str(old) in (await choose_target([Path("shop.py")], None, port=None, fresh=False)).notice
+
+
+@pytest.mark.parametrize("selected_by", ["variable", "directory"])
+def test_commands_for_a_copy_never_reach_its_original(
+    add_world: AddWorld, base: Path, monkeypatch: pytest.MonkeyPatch, selected_by: str
+) -> None:
+    add_world(".", DEFAULT_GATEWAY, base / "shop")
+    running, stopped = add_world("../drill", OWN, base / "running"), add_world("../drill", folder=base / "stopped")
+    for copy, expected in ((running, f"connect to {OWN}"), (stopped, "is not running")):
+        if selected_by == "variable":
+            monkeypatch.setenv("AGENTWORLD_DATA", str(copy))
+        else:
+            monkeypatch.chdir(copy)
+        assert expected in invoke("head").stderr
+    assert "is not running" in invoke("down").stderr
+    assert invoke("reset", "--yes").exit_code == 0
+    assert [(folder / "genesis.cbor").exists() for folder in (base / "shop", stopped)] == [True, False]

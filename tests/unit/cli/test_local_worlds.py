@@ -342,11 +342,13 @@ class TestInitListAndReset:
     ],
 )
 def test_down_warns_if_the_bucket_is_missing_blocks(tmp_path: Path, said: list[str], *, lacks: bool) -> None:
+    earlier = "the bucket has all blocks up to 7\n"
     for number, words in enumerate(said):
         log = tmp_path / "nodes" / f"aurora-{number}" / "log"
         log.parent.mkdir(parents=True)
-        log.write_text(f"2026-12-22 22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\n")
-    assert _incomplete_backup_warning(tmp_path) == (said[0] if lacks else "")
+        log.write_text(f"{earlier}22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\na peer left\n")
+    log_sizes = dict.fromkeys(tmp_path.glob("nodes/*/log"), len(earlier))
+    assert _incomplete_backup_warning(log_sizes) == (said[0] if lacks else "")
 
 
 class TestNamesAndRemedies:

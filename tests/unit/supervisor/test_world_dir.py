@@ -257,6 +257,8 @@ def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path, text_snapsho
 
     lock = SupervisorLock(tmp_path)
     lock.acquire()
+    assert find_supervisor(tmp_path) is None
+    write_record(tmp_path, RECORD)
     assert running_supervisor(tmp_path) == RECORD
     remove_record(tmp_path)
     with pytest.raises(NotAvailable, match="still starting"):
