@@ -20,23 +20,37 @@ from agentworld_cli.progress import progress_bar
 from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.object_store import open_store
+from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
 from agentworld_client.source import WorldSource
 from agentworld_client.util.ca_bundle import parse_ca_bundle
+from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.input_files import read_file
+from agentworld_client.util.text import listing
+from agentworld_control.restore.plan import RestorePlan, plan_restore
+from agentworld_control.restore.restore_point import NO_KEY_BACKUP
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.text_input import decode_text
-from agentworld_supervisor.manifests import ca_bundle_in, documents_in, secret_entries
-from agentworld_supervisor.restore import RestorePlan, build_restore_manifests, plan_restore, restore_world
+from agentworld_supervisor.access_secrets import access_entries
+from agentworld_supervisor.desired import DesiredState
+from agentworld_supervisor.manifests import ManifestSet, ca_bundle_in, documents_in, parse_documents, secret_entries
+from agentworld_supervisor.restore import (
+    build_restore_manifests,
+    build_resumed_manifests,
+    is_same_bucket,
+    read_key_dir,
+    restore_world,
+)
 
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
+_SESSION_TOKEN = "session token"  # noqa: S105 - a name that no entry of a Secret can have
 _CREDENTIALS_REMEDY = "use -f to pass a Secret that contains accessKeyId and secretAccessKey"
 
 
@@ -46,39 +60,61 @@ class RestoreJob:
 
     source: BucketSource
     plan: RestorePlan
+    manifest_set: ManifestSet
     store_spec: ObjectStoreSpec
     documents: Sequence[tuple[str, object]]
     credentials: Mapping[str, bytes]
     genesis_hash: str | None
 
-    async def manifests(self, *, keys: Path | None, new_keys: bool) -> list[dict[str, Any]]:
+    @property
+    def world(self) -> World:
+        """The World with which the restored world resumes."""
+        return DesiredState(self.manifest_set.manifests).world
+
+    def describe_backup(self) -> str:
+        """Return a sentence that says where the restored world will store its backup."""
+        spec = self.world.spec
+        store, saved = spec.storage.object_store, self.plan.topology.world.spec.storage.object_store
+        if store is None or saved is None or not store.has_credentials:
+            return "the world has no backup until you set spec.storage.objectStore with credentials"
+        endpoint = dataclasses.replace(store, path_style=True).url
+        url = "/".join(filter(None, [endpoint, store.bucket, store.prefix.strip("/"), spec.world_id]))
+        if is_same_bucket(self.store_spec, saved):
+            return f"the world will back up to {url}"
+        return (
+            f"the world will back up to {url}, and not to the bucket that was read. If that location is gone, change"
+            " spec.storage.objectStore"
+        )
+
+    async def manifests(self) -> list[dict[str, Any]]:
         """Verify the blocks in the bucket, and return the manifests that resume the world in a Kubernetes cluster.
 
         Secrets that the user gave replace generated Secrets of the same name.
         """
-        own_store = self.plan.world.spec.storage.object_store
+        own_store = self.world.spec.storage.object_store
         if not (self.store_spec.has_credentials or (own_store and own_store.uses_workload_identity)):
             raise InvalidField(
                 "no bucket credentials were provided for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY
             )
+        self._warn_of_missing_secrets(self.manifest_set.secrets)
         with progress_bar("verifying") as advance:
             generated = await build_restore_manifests(
                 self.source,
                 self.plan,
                 location=self.store_spec,
-                keys=keys,
-                new_keys=new_keys,
+                manifest_set=self.manifest_set,
                 trusted_genesis=self.genesis_hash,
                 progress=advance,
             )
         await _warn_if_bucket_grew(self.source, self.plan)
+        errors.print(Text(self.describe_backup()))
         user_secrets = [
             document for _, document in self.documents if isinstance(document, dict) and secret_entries(document)
         ]
         user_secret_names = [(document.get("metadata") or {}).get("name") for document in user_secrets]
         return [
             *user_secrets,
-            *(item for _, item in self.documents if isinstance(item, dict) and ca_bundle_in(item, self.plan.world)),
+            *(item for _, item in self.documents if isinstance(item, dict) and ca_bundle_in(item, self.world)),
             *(
                 item
                 for item in generated
@@ -86,27 +122,34 @@ class RestoreJob:
             ),
         ]
 
-    async def into(self, world_dir: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
+    async def into(self, world_dir: Path) -> VerificationReport:
         """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
-        store_spec = self.plan.world.spec.storage.object_store
+        store_spec = self.world.spec.storage.object_store
         entries = store_spec.secrets if store_spec and self.credentials else ()
         bucket_secrets = {entry.file_name: self.credentials[entry.key] for entry in entries}
-        if self.plan.world.spec.trust.entry and CA_BUNDLE_FILE not in self.plan.manifest_set.secrets:
+        # The credentials that have opened a replica must not replace the ones given for the World's own bucket.
+        secrets = {**bucket_secrets, **self.manifest_set.secrets}
+        self._warn_of_missing_secrets(secrets)
+        if self.world.spec.trust.entry and CA_BUNDLE_FILE not in self.manifest_set.secrets:
             _warn(f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest")
         with progress_bar("restoring") as advance:
             report = await restore_world(
                 self.source,
                 self.plan,
                 world_dir,
-                keys=keys,
-                new_keys=new_keys,
-                secrets={**self.plan.manifest_set.secrets, **bucket_secrets},
+                manifest_set=self.manifest_set,
+                secrets=secrets,
                 trusted_genesis=self.genesis_hash,
                 sandbox=new_sandbox(),
                 progress=advance,
             )
         await _warn_if_bucket_grew(self.source, self.plan)
         return report
+
+    def _warn_of_missing_secrets(self, given: Mapping[str, bytes]) -> None:
+        needed = [*self.world.spec.secrets, *access_entries(self.world.spec)]
+        if names := sorted({entry.name for entry in needed if entry.file_name not in given}):
+            _warn(f"the World needs Secrets that were not given. Apply them with its manifest: {listing(names)}")
 
 
 @asynccontextmanager
@@ -118,6 +161,8 @@ async def open_restore_job(
     height: int | None,
     region: str,
     genesis_hash: str | None,
+    keys: Path | None = None,
+    new_keys: bool = False,
 ) -> AsyncIterator[RestoreJob]:
     """Open a world's backup bucket, plan its restore, and yield the job.
 
@@ -125,22 +170,86 @@ async def open_restore_job(
     age key that decrypts the backup of the world's keys. ``height`` is the block to restore to, or None for the newest.
     """
     documents = documents_in(filename or [])
-    identity_text = (
-        None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
-    )
     async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, store_spec):
-        restore_plan = await plan_restore(source, documents, height=height, identity=identity_text)
-        point = restore_plan.restore_point
-        for warning in point.ignored:
-            _warn(warning)
+        plan = await _plan(source, documents, identity=identity, height=height, keys=keys, new_keys=new_keys)
+        credentials = _find_credentials(documents)[1]
         yield RestoreJob(
-            source=source.ending_at(point.height) if point.is_past else source,
-            plan=restore_plan,
+            source=source.ending_at(plan.point.height) if plan.point.is_past else source,
+            plan=plan,
+            manifest_set=build_resumed_manifests(plan, documents, location=store_spec, has_height=height is not None),
             store_spec=store_spec,
             documents=documents,
-            credentials=_find_credentials(documents)[1],
+            credentials={} if _SESSION_TOKEN in credentials else credentials,  # they would expire in the nodes
             genesis_hash=genesis_hash,
         )
+
+
+async def _plan(
+    source: BucketSource,
+    documents: Sequence[tuple[str, object]],
+    *,
+    identity: Path | None,
+    height: int | None,
+    keys: Path | None = None,
+    new_keys: bool = False,
+) -> RestorePlan:
+    """Plan a restore with the files that the user has given, and print the plan's warnings."""
+    plan = await plan_restore(
+        source,
+        [item.resource for item in parse_documents(documents).manifests],
+        height=height,
+        identity=None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity"),
+        now_ms=unix_ms(),
+        new_keys=new_keys,
+        key_copy=None if keys is None else read_key_dir(keys),
+    )
+    for warning in plan.warnings:
+        _warn(warning)
+    return plan
+
+
+@asynccontextmanager
+async def open_checked_bucket(
+    url: str | None,
+    files: list[Path] | None,
+    *,
+    identity: Path | None,
+    region: str,
+    genesis_hash: str | None,
+    up_to: int | None,
+) -> AsyncIterator[WorldSource]:
+    """Open a bucket as ``open_bucket_source`` does, and also raise the error that a restore at ``up_to`` would.
+
+    Without ``identity``, a warning names the parts that were not checked.
+    """
+    documents, problem = documents_in(files or []), None
+    async with open_bucket(url, documents, region=region, genesis_hash=genesis_hash) as (source, _):
+        try:
+            if identity is not None:
+                await _plan(source, documents, identity=identity, height=up_to or None)
+            elif up_to != 0:
+                await _check_without_identity(source, documents, height=up_to)
+        except AgentWorldError as error:
+            if error.field == "--identity":
+                raise
+            problem = error  # if a block is invalid, the caller's error is more exact, and has its own exit code
+        yield source.ending_at(up_to) if up_to else source
+        if problem is not None:
+            raise problem
+
+
+async def _check_without_identity(
+    source: BucketSource, documents: Sequence[tuple[str, object]], *, height: int | None
+) -> None:
+    for warning in (await check_restorable(source, height=height)).warnings:
+        _warn(warning)
+    if await source.sealed_keys():
+        _warn("the keys and manifests were not checked. Add --identity FILE to check that the world can be restored")
+    elif any(world.spec.backup.recipients for world in _worlds_in(documents)):
+        remedy = "restore keys/ from a copy of the bucket, or start the world so that its nodes upload the keys again"
+        raise NotFound(NO_KEY_BACKUP, field="spec.backup.recipients", remedy=remedy)
+    else:
+        _warn(f"{NO_KEY_BACKUP}, so a restore needs your own copy of the keys and manifests, which was not checked")
 
 
 @asynccontextmanager
@@ -161,7 +270,11 @@ async def open_bucket(
     else:
         store = dataclasses.replace(store, credentials="WorkloadIdentity", secret_ref=None)
     with open_store(
-        store, lambda entry: credentials[entry.key], world_id, ca_bundle=_find_ca_bundle(documents)
+        store,
+        lambda entry: credentials[entry.key],
+        world_id,
+        ca_bundle=_find_ca_bundle(documents),
+        session_token=credentials.get(_SESSION_TOKEN, b"").decode(),
     ) as objects:
         genesis_id = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
@@ -187,13 +300,13 @@ async def open_bucket_source(
         yield source.ending_at(up_to) if up_to else source
 
 
-async def _warn_if_bucket_grew(source: BucketSource, restore_plan: RestorePlan) -> None:
-    """Warn if the bucket gained blocks during the restore, which means that the original world is still running."""
-    tip = await source.tip()
-    if tip is not None and tip.height > restore_plan.restore_point.height and not restore_plan.restore_point.is_past:
+async def _warn_if_bucket_grew(source: BucketSource, plan: RestorePlan) -> None:
+    """Warn if the bucket gained blocks during the restore, which means that the original world was still running."""
+    if not plan.point.is_past and (height := await source.last_height()) > plan.point.height:
         _warn(
-            f"the bucket has grown to block {tip.height}, so the original world is still running. Stop it and restore"
-            " again before you start the restored world. If both copies run, their histories will diverge"
+            f"the bucket has grown to block {height}, so the original world seems to be running. If you start the"
+            " restored world beside it, it stays a separate copy and never takes over the backup. To replace the"
+            " original, stop it first"
         )
 
 
@@ -253,9 +366,9 @@ def _find_ca_bundle(documents: Sequence[tuple[str, object]]) -> str:
 def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
     """Return the name and entries of the first Secret in ``documents`` that contains bucket credentials.
 
-    Without such a Secret, return an empty name and the values of the standard AWS environment variables. Temporary
-    credentials (with a session token) are not accepted, because the restored world keeps using them. The entries are
-    empty if the environment has only a workload identity. Raises InvalidField if there are no credentials.
+    Without such a Secret, return an empty name and the values of the standard AWS environment variables. The entries
+    are empty if the environment has a workload identity and no permanent access key. Raises InvalidField if there are
+    no credentials.
     """
     for _, document in documents:
         entries = secret_entries(document)
@@ -266,8 +379,10 @@ def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dic
         return "", from_environment
     if os.environ.get(ROLE_VARIABLE) or os.environ.get(FILE_VARIABLE):
         return "", {}
+    if all(from_environment.values()):
+        return "", {**from_environment, _SESSION_TOKEN: os.environ["AWS_SESSION_TOKEN"].encode()}
     raise InvalidField(
-        "no bucket credentials were found (temporary credentials with AWS_SESSION_TOKEN are not supported)",
+        "no bucket credentials were found",
         field="--file",
         remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}, or for workload"
         f" identity {ROLE_VARIABLE} and {FILE_VARIABLE}",

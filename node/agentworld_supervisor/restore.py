@@ -12,35 +12,30 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
+from agentworld_client import keys as key_files
 from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.clock import timestamp, unix_ms
+from agentworld_client.util.own_files import list_own
 from agentworld_control.backend import SignedDocuments
-from agentworld_control.restore.handoff import RestoreHandoff
-from agentworld_control.restore.key_backup import KeyBackup
-from agentworld_control.restore.rekey import prepare_restore_keys, rekey_validators
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
+from agentworld_control.restore.plan import RestorePlan
 from agentworld_control.restore.restore_point import (
-    RestorePoint,
-    check_voters,
-    find_restore_point,
     identity_secrets,
-    last_directory,
 )
-from agentworld_control.restore.unsigned_backup import build_missing_manifests, build_world_manifest
-from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.resources import World
+from agentworld_core.ids import ID_PATTERN
+from agentworld_core.manifests.crd_rules import crd_violations
+from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
-from agentworld_core.membership.directory import missing_voters
-from agentworld_core.messages import Revocations
-from agentworld_core.planning.topology import Topology
+from agentworld_core.membership.addresses import is_loopback
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
 from agentworld_supervisor.atomic_dir import create_dir_atomically
-from agentworld_supervisor.desired import DesiredState
-from agentworld_supervisor.manifests import ManifestSet, parse_documents, to_documents
+from agentworld_supervisor.desired import DesiredState, merge_manifests
+from agentworld_supervisor.manifests import Complaint, ManifestSet, RefusedManifests, parse_documents, to_documents
 from agentworld_supervisor.resumable_verification import verify_resumably
 from agentworld_supervisor.world_dir import WorldDir
 
@@ -51,74 +46,41 @@ It survives a failed restore; everything else is quick to recreate.
 """
 
 
-@dataclass(frozen=True, kw_only=True)
-class RestorePlan:
-    """The input of a restore from a bucket.
-
-    ``restore_point`` has the height to restore to, with its verified membership and keys. ``manifest_set`` has the
-    manifests with which the world resumes.
-    """
-
-    restore_point: RestorePoint
-    manifest_set: ManifestSet
-
-    @property
-    def world(self) -> World:
-        """The World resource among the manifests."""
-        return DesiredState(self.manifest_set.manifests).world
+def read_key_dir(keys: Path) -> KeyBackup:
+    """Read the user's own copy of a key directory as a key backup, without modifying that directory."""
+    with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
+        world_dir, copy = WorldDir(Path(folder)), shutil.copytree(keys, Path(folder) / "keys")
+        rings = {path.name: world_dir.ring(path.name) for path in list_own(copy, ID_PATTERN) if path.is_dir()}
+        return KeyBackup(
+            manifests=(),
+            keys={name: BackedUpKey(ring, world_dir.signers(name)) for name, ring in rings.items() if ring.generations},
+            identities={
+                path.stem: key_files.load(path) for path in list_own(copy / "identities", rf"{ID_PATTERN}\.copy")
+            },
+        )
 
 
-async def plan_restore(
-    source: BucketSource,
-    documents: Sequence[tuple[str, object]],
-    *,
-    height: int | None,
-    identity: str | None,
-) -> RestorePlan:
-    """Find the restore point at ``height`` (None for the newest), and choose the manifests to resume with.
-
-    The user's ``documents``, given as (source, manifest) pairs, override the bucket's manifests of the same kind and
-    name. ``identity`` is the age key that decrypts the key backups. Raise an AgentWorldError that explains what is
-    missing.
-    """
-    restore_point = await find_restore_point(source, height=height, identity=identity)
-    overridden = {_kind_and_name(document) for _, document in documents}
-    backed_up = (
-        restore_point.kept.manifests if restore_point.kept else _manifests_from_membership(restore_point, documents)
-    )
-    from_bucket = [("the bucket", document) for document in backed_up if _kind_and_name(document) not in overridden]
-    manifest_set = parse_documents([*from_bucket, *documents])
-    if not any(isinstance(item.resource, World) for item in manifest_set.manifests):
-        remedy = "pass the manifest with -f. If the bucket has a key backup, you can decrypt it with --identity instead"
-        raise InvalidField("no World manifest was found", field="--file", remedy=remedy)
-    return RestorePlan(restore_point=restore_point, manifest_set=_adapt_for_resume(manifest_set, restore_point))
+def is_same_bucket(location: ObjectStoreSpec, own: ObjectStoreSpec) -> bool:
+    """Return whether the bucket that a command has read is the World's ``own``, as opposed to a replica."""
+    if (location.bucket, location.prefix.strip("/")) != (own.bucket, own.prefix.strip("/")):
+        return False
+    read, declared = (urlsplit(dataclasses.replace(item, path_style=True).url) for item in (location, own))
+    # A forwarded port leads to the same store, at an address that the nodes of a cluster cannot use.
+    is_forwarded = is_loopback(read.netloc) and not is_loopback(declared.netloc)
+    return is_forwarded or read.netloc == declared.netloc
 
 
-def _manifests_from_membership(
-    restore_point: RestorePoint, documents: Sequence[tuple[str, object]]
-) -> Sequence[Mapping[str, Any]]:
-    """Reconstruct a world's manifests from its membership directory, when the bucket has no trusted copy.
-
-    Manifests normally come from the bucket's key backup, but only if governance has signed that backup. Only the
-    manifests that are missing from the user's ``documents`` are built. Return nothing if no key backup could be
-    decrypted.
-    """
-    if not restore_point.opened:
-        return ()
-    manifests, built = parse_documents(documents).manifests, []
-    if not any(isinstance(item.resource, World) for item in manifests):
-        built = [build_world_manifest(restore_point.opened, restore_point.directory)]
-        manifests = parse_documents([("the bucket", built[0]), *documents]).manifests
-    return [
-        *built,
-        *build_missing_manifests(restore_point.opened, restore_point.directory, DesiredState(manifests).topology()),
-    ]
-
-
-def _kind_and_name(document: object) -> tuple[object, object]:
-    """Return the kind and name of an unvalidated manifest."""
-    values = document if isinstance(document, Mapping) else {}
-    return values.get("kind"), (values.get("metadata") or {}).get("name")
+def locate_blocks(location: ObjectStoreSpec, own: ObjectStoreSpec | None) -> ObjectStoreSpec:
+    """Return the settings with which the nodes of a cluster read the bucket that a command has read at ``location``."""
+    if own is None:
+        return location
+    if is_same_bucket(location, own):
+        if own.uses_workload_identity or location.secret_ref is None:
+            return own
+        return dataclasses.replace(own, secret_ref=location.secret_ref)
+    if location.secret_ref is None:
+        return dataclasses.replace(location, credentials=own.credentials, secret_ref=own.secret_ref)
+    return location
 
 
 def _without_restore_spec(manifest: Mapping[str, Any]) -> dict[str, Any]:
@@ -129,25 +91,32 @@ def _without_restore_spec(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {**manifest, "spec": spec}
 
 
-def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) -> ManifestSet:
-    """Adapt the manifests so that the restored world does not overwrite later blocks in the bucket.
+def build_resumed_manifests(
+    plan: RestorePlan, documents: Sequence[tuple[str, object]], *, location: ObjectStoreSpec, has_height: bool
+) -> ManifestSet:
+    """Return the plan's manifests and the user's ``documents``, adapted so that no later blocks are overwritten.
 
-    Any old ``spec.restore`` is removed. If the bucket has later blocks, the world gets a new prefix to write to, and a
-    ``spec.restore`` that names the old location.
+    Any old ``spec.restore`` is removed. If the World's bucket may have blocks after a requested height, the world gets
+    a new prefix to write to, and a ``spec.restore`` that names the old location.
     """
+    manifest_set = parse_documents([*(("the bucket", item) for item in plan.manifests), *documents])
+    restore_point, own = plan.point, plan.topology.world.spec.storage.object_store
+    # A replica may end at the requested height although the World's own bucket does not.
+    is_replica = own is not None and not is_same_bucket(location, own)
+    is_rollback = restore_point.is_past or (has_height and is_replica and not plan.topology.party)
 
     def adapt(manifest: Mapping[str, Any]) -> dict[str, Any]:
         if manifest["kind"] != "World":
             return dict(manifest)
         spec = _without_restore_spec(manifest)["spec"]
         store = (spec.get("storage") or {}).get("objectStore")
-        if store and restore_point.is_past:
+        if store and is_rollback:
             # The prefix includes the time, because the world may have been restored to this height before, and the
             # blocks of that attempt must be preserved too.
             folder = f"since-{restore_point.height}-{timestamp(unix_ms()).replace(':', '')}"
             prefix = "/".join(filter(None, [store.get("prefix", "").strip("/"), folder]))
             spec["storage"] = {**spec["storage"], "objectStore": {**store, "prefix": prefix}}
-            spec["restore"] = {"from": store, "height": restore_point.height}
+            spec["restore"] = {"from": as_manifest(locate_blocks(location, own)), "height": restore_point.height}
         return {**manifest, "spec": spec}
 
     adapted = parse_documents([(source, adapt(item)) for source, item in to_documents(manifest_set.manifests)])
@@ -156,11 +125,10 @@ def _adapt_for_resume(manifest_set: ManifestSet, restore_point: RestorePoint) ->
 
 async def restore_world(
     source: BucketSource,
-    restore_plan: RestorePlan,
+    plan: RestorePlan,
     folder: Path,
     *,
-    keys: Path | None,
-    new_keys: bool,
+    manifest_set: ManifestSet,
     secrets: Mapping[str, bytes],
     trusted_genesis: str | None,
     sandbox: Sandbox,
@@ -168,36 +136,22 @@ async def restore_world(
 ) -> VerificationReport:
     """Restore a world from its bucket into a new world directory, and return the verification report of its blocks.
 
-    ``agentworld up`` can then resume the world. ``keys`` is the user's own copy of the world's key directory, if there
-    is one. With ``new_keys``, validators whose keys are lost get new ones, which governance must sign before the world
-    starts. On any error, ``folder`` is not created.
+    ``agentworld up`` can then resume the world. On any error, ``folder`` is not created.
     """
+    declared, _ = merge_manifests(None, manifest_set.manifests, has_genesis=True, signing_keys={})
+    topology, point = plan.topology, plan.point
     with create_dir_atomically(folder, keep=_REPLAY_DIR) as temporary:
         world_dir = WorldDir(temporary)
-        if keys is not None:
-            with typed_errors("copying the keys", keys):
-                shutil.copytree(keys, temporary / "keys")
-        declared = DesiredState(restore_plan.manifest_set.manifests)
-        topology = declared.topology()
-        if (backup := restore_plan.restore_point.keys(topology)) is not None:
-            world_dir.import_key_backup(backup)
-        held_key_ids = {signer.key_id for signer in world_dir.all_signers()}
-        if not new_keys or topology.party:
-            check_voters(restore_plan.restore_point.directory, held_key_ids, topology.party)
-        world_dir.save_genesis(await source.genesis())
-        world_dir.save_signed(
-            SignedDocuments(revocations={item.key_id: item for item in restore_plan.restore_point.revocations})
-        )
-        world_dir.save_reached(restore_plan.restore_point.height)
-        world_dir.save_secrets(secrets, restore_plan.world.spec.node_entries)
+        world_dir.import_key_backup(plan.keys)
+        world_dir.save_genesis(plan.genesis)
+        world_dir.save_signed(SignedDocuments(revocations={item.key_id: item for item in point.revocations}))
+        world_dir.save_reached(point.height)
+        world_dir.save_secrets(secrets, declared.world.spec.node_entries)
         world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
-        if missing_voters(restore_plan.restore_point.directory, held_key_ids):
-            latest_directory = await last_directory(source, restore_plan.restore_point)
-            backup, rekey_draft = rekey_validators(
-                world_dir.build_key_backup((), topology), topology, latest_directory, now_ms=unix_ms()
-            )
-            world_dir.import_key_backup(backup)
-            world_dir.save_rekey_draft(rekey_draft)
+        if topology.party:
+            world_dir.save_last_directory(point.directory)
+        if plan.rekey is not None:
+            world_dir.save_rekey_draft(plan.rekey)
         # Import the blocks into one node only. The other nodes sync from it.
         nodes = topology.staying
         import_node = next((node for node in nodes if "storage" in node.roles), nodes[0])
@@ -206,56 +160,38 @@ async def restore_world(
             world_dir.node_folder(import_node.node_id) / "data",
             work_dir=temporary / _REPLAY_DIR,
             origin="the bucket",
-            up_to=restore_plan.restore_point.height,
+            up_to=point.height,
             trusted_genesis=trusted_genesis,
             sandbox=sandbox,
             progress=progress,
         )
 
 
-def _read_key_dir(keys: Path, topology: Topology) -> KeyBackup:
-    """Read the user's own copy of a key directory as a key backup, without modifying that directory."""
-    with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
-        shutil.copytree(keys, Path(folder) / "keys")
-        return WorldDir(Path(folder)).build_key_backup((), topology)
-
-
 async def build_restore_manifests(
     source: BucketSource,
-    restore_plan: RestorePlan,
+    plan: RestorePlan,
     *,
+    manifest_set: ManifestSet,
     location: ObjectStoreSpec,
-    keys: Path | None,
-    new_keys: bool,
     trusted_genesis: str | None,
     progress: Callable[[int, int], None],
 ) -> list[dict[str, Any]]:
     """Verify the bucket's blocks without executing them, and return the manifests that restore the world on Kubernetes.
 
-    ``location`` is the address of the bucket. A World that has no bucket of its own only reads from there, and never
-    writes to it. ``keys`` and ``new_keys`` are as for ``restore_world``.
+    ``location`` is the address of the bucket. Unless it is the World's own bucket, the nodes only read from there.
     """
-    restore_point, world = restore_plan.restore_point, restore_plan.world
-    restore_spec = None if world.spec.storage.object_store else RestoreSpec(from_=location, height=restore_point.height)
-    resources = [item.resource for item in restore_plan.manifest_set.manifests]
-    declared = DesiredState(restore_plan.manifest_set.manifests)
-    topology = declared.topology()
-    if restore_point.kept is None and keys is not None:
-        restore_point = dataclasses.replace(restore_point, kept=_read_key_dir(keys, topology))
-    backup, rekey_draft = await prepare_restore_keys(
-        source, restore_point, topology, new_keys=new_keys, now_ms=unix_ms()
-    )
-    genesis = await source.genesis()
-    await verify_resumably(source, up_to=restore_point.height, trusted_genesis=trusted_genesis, progress=progress)
-    revocations = Revocations(genesis.world_id, restore_point.revocations)
-    handoff = RestoreHandoff(
-        genesis=genesis,
-        kept=backup,
-        revocations=revocations,
-        height=restore_point.height,
-        past=restore_spec,
-        renewal=rekey_draft,
-    )
+    declared, height = DesiredState(manifest_set.manifests), plan.point.height
+    complaints = [
+        Complaint(item.source, str(item), problem)
+        for item in declared.items
+        for problem in crd_violations(item.resource, item.manifest)
+    ]
+    if complaints:
+        raise RefusedManifests(complaints)
+    blocks = locate_blocks(location, plan.topology.world.spec.storage.object_store)
+    is_own = blocks == declared.world.spec.storage.object_store
+    handoff = plan.build_handoff(None if is_own else RestoreSpec(from_=blocks, height=height))
+    await verify_resumably(source, up_to=height, trusted_genesis=trusted_genesis, progress=progress)
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
     manifests = sorted(declared.manifests(), key=lambda item: item["kind"] == "World")
-    return [handoff.manifest(world.name), *identity_secrets(resources, backup), *manifests]
+    return [handoff.manifest(declared.world.name), *identity_secrets(declared.validators, plan.keys), *manifests]

@@ -24,6 +24,7 @@ from agentworld_cli.options import (
     RestoreHeight,
 )
 from agentworld_cli.output import print_pairs
+from agentworld_supervisor.ports import is_free
 
 
 @command(app)
@@ -48,8 +49,9 @@ async def restore(
 ) -> Answer:
     """Restore a world from its bucket, verifying and replaying every block from the genesis.
 
-    `agentworld up` then resumes the world at the last block in the bucket. The original world must be stopped:
-    otherwise both would sign with the same keys and create two histories.
+    `agentworld up` then resumes the world at the last block in the bucket. The command fails beforehand if the world
+    could not commit blocks or be governed. Beside a running original, the restored world stays a separate copy without
+    a backup.
 
     If the command is interrupted, run it again to resume.
 
@@ -57,21 +59,26 @@ async def restore(
         agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
     """
     async with open_restore_job(
-        bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
+        bucket,
+        filename,
+        identity,
+        height=height,
+        region=region,
+        genesis_hash=genesis_hash,
+        keys=keys,
+        new_keys=new_keys,
     ) as restore_job:
         if manifests:
-            resources = await restore_job.manifests(keys=keys, new_keys=new_keys)
+            resources = await restore_job.manifests()
             return Answer(resources, lambda: print_line(yaml.safe_dump_all(resources, sort_keys=False)))
-        world_dir = data or default_base_dir() / restore_job.plan.world.name
-        report = await restore_job.into(world_dir, keys=keys, new_keys=new_keys)
+        world_dir = data or default_base_dir() / restore_job.world.name
+        report = await restore_job.into(world_dir)
     notes = []
-    if (
-        restore_job.plan.restore_point.is_past
-        and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None
-    ):
+    if restore_job.world.spec.restore and (store_spec := restore_job.world.spec.storage.object_store):
         notes.append(
             f"new blocks are stored under the bucket prefix {store_spec.prefix}; set this prefix in your manifest too"
         )
+    notes.append(restore_job.describe_backup())
 
     def print_text() -> None:
         print_pairs(
@@ -86,6 +93,8 @@ async def restore(
                 *(("note", note) for note in notes),
             ],
         )
-        print_line(f"resume it: agentworld up {world_arguments(world_dir)}")
+        # In a rehearsal, the original has the port.
+        port = "" if is_free(restore_job.world.spec.gateway.service.port) else " --port 0"
+        print_line(f"resume it: agentworld up {world_arguments(world_dir)}{port}")
 
     return Answer({**report.as_dict(), "data": str(world_dir), "notes": notes}, print_text)

@@ -15,6 +15,7 @@ from agentworld_cli.options import (
     CredentialFiles,
     Gateway,
     GenesisHash,
+    Identity,
     Region,
     SourceArgument,
 )
@@ -48,6 +49,7 @@ async def verify(
     bucket: BucketOption = None,
     filename: CredentialFiles = None,
     region: Region = "",
+    identity: Identity = None,
 ) -> Answer:
     """Verify every hash, link, signature and certificate of a world, and with --replay every state root.
 
@@ -55,21 +57,25 @@ async def verify(
     invalid height with its object and field, and with --replay the first action whose result differs.
     A replay also checks that each accepted action has its agent's key of that time, and lists the key changes.
 
+    A bucket also gets the checks of `agentworld restore`. Its keys and manifests are checked only with --identity.
+
     Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
-    reached the height; 1 if the source cannot be read or this machine fails; 2 for a usage error.
+    reached the height; 1 if the source cannot be read or restored, or this machine fails; 2 for a usage error.
 
     Examples:
         agentworld verify --replay --genesis-hash HASH
         agentworld verify world.tar --from 100 --to 200
-        agentworld verify --bucket s3://backups/worlds/aurora -f credentials.yaml
+        agentworld verify --bucket s3://backups/worlds/aurora -f credentials.yaml --identity age.key
     """
     if source and bucket is not None:
         raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
     # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
-    if bucket is not None or filename or region or (source or "").startswith("s3://"):
-        from agentworld_cli.bucket_restore import open_bucket_source  # slow to import
+    if bucket is not None or filename or region or identity or (source or "").startswith("s3://"):
+        from agentworld_cli.bucket_restore import open_checked_bucket  # slow to import
 
-        opening = open_bucket_source(bucket or source, filename, region=region, genesis_hash=genesis_hash, up_to=up_to)
+        opening = open_checked_bucket(
+            bucket or source, filename, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
+        )
     else:
         opening = open_source(source or gateway)
     async with opening as world_source:

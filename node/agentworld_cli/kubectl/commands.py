@@ -476,8 +476,8 @@ async def restore(
 ) -> Answer:
     """Restore a World from its bucket alone, in a namespace that has none of its resources.
 
-    All blocks are verified first. The original World must be stopped, because two running copies would create two
-    histories.
+    All blocks are verified first, and the command fails if the World could not commit blocks or be governed. Beside a
+    running original, the restored World stays a separate copy without a backup.
 
     Examples:
         kubectl agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
@@ -486,9 +486,16 @@ async def restore(
     # Query the cluster first, so that an access error appears before the slow verification.
     existing_names = [str(item["metadata"]["name"]) for item in kubectl.read(WORLDS)["items"]]
     async with open_restore_job(
-        bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
+        bucket,
+        filename,
+        identity,
+        height=height,
+        region=region,
+        genesis_hash=genesis_hash,
+        keys=keys,
+        new_keys=new_keys,
     ) as restore_job:
-        manifests = await restore_job.manifests(keys=keys, new_keys=new_keys)
+        manifests = await restore_job.manifests()
     name = next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
     if name in existing_names:
         remedy = "choose another namespace with -n"

@@ -28,14 +28,15 @@ from agentworld_core.messages import Directory, Revocation
 class RestorableChain:
     """The verified membership with which a world can resume after the block at ``height``.
 
-    ``is_past`` is whether the bucket has later blocks. ``directories`` starts with the directory of that block, and
-    continues with all later ones. ``committed`` is the newest directory in the blocks up to ``height``, which may not
-    be active yet. ``warnings`` describes the missing and invalid objects that a restore can do without.
+    ``is_past`` is whether the bucket has later blocks. ``directories`` has all known epochs, and ``active`` is the one
+    of that block. ``committed`` is the newest directory in the blocks up to ``height``, which may not be active yet.
+    ``warnings`` describes the missing and invalid objects that a restore can do without.
     """
 
     height: int
     is_past: bool
     directories: tuple[Directory, ...]
+    active: Directory
     committed: Directory
     revocations: tuple[Revocation, ...]
     warnings: tuple[str, ...]
@@ -63,16 +64,28 @@ async def check_restorable(source: BucketSource, *, height: int | None = None) -
             await chain.extend_to((await source.header(newest)).directory_epoch, newest)
         except AgentWorldError as error:
             chain.warnings.append(f"keys that were revoked after block {height} may be unknown: {error}")
-    directories = tuple(chain.verified[epoch - 1 :])
-    revocations, warnings = await _read_revocations(source, directories)
+    revocations, warnings = await _read_revocations(source, chain.verified[epoch - 1 :])
     return RestorableChain(
         height=height,
         is_past=height < newest,
-        directories=directories,
+        directories=tuple(chain.verified),
+        active=chain.verified[epoch - 1],
         committed=committed,
         revocations=revocations,
         warnings=(*chain.describe_problems(), *warnings),
     )
+
+
+async def find_first_height(source: BucketSource, epoch: int, *, up_to: int) -> int:
+    """Return the first height at which an epoch is active, or ``up_to`` if it is not active before that height."""
+    low, high = 1, up_to
+    while low < high:
+        middle = (low + high) // 2
+        if (await source.header(middle)).directory_epoch < epoch:
+            low = middle + 1
+        else:
+            high = middle
+    return low
 
 
 async def _find_newest_height(source: BucketSource, wanted: int | None) -> int:
@@ -115,14 +128,8 @@ class _DirectoryChain:
     async def extend_to(self, epoch: int, height: int) -> None:
         """Fill the gaps up to ``epoch``, which is active at ``height``, from the blocks."""
         while (wanted := len(self.verified) + 1) <= epoch:
-            low, high = 1, height
-            while low < high:
-                middle = (low + high) // 2
-                if (await self._source.header(middle)).directory_epoch < wanted:
-                    low = middle + 1
-                else:
-                    high = middle
-            if not await self._search_blocks(wanted, low, count=MAX_ACTIVATION_DELAY + 1):
+            first_height = await find_first_height(self._source, wanted, up_to=height)
+            if not await self._search_blocks(wanted, first_height, count=MAX_ACTIVATION_DELAY + 1):
                 message = "the bucket has no valid membership directory for this epoch"
                 remedy = "; ".join([*self.warnings, DAMAGED_OBJECT_REMEDY])
                 raise NotFound(message, field="epoch", value=wanted, remedy=remedy)

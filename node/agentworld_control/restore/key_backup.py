@@ -42,13 +42,18 @@ class BackedUpKey:
         An existing key with the same generation number is replaced. ``asked`` is the value that the MembershipKey's
         ``spec.generation`` had when the key was created.
         """
+        key = self.with_public_key(entry, asked)
+        return BackedUpKey(key.ring, {**key.signers, entry.generation: signer})
+
+    def with_public_key(self, entry: KeyEntry, asked: int) -> BackedUpKey:
+        """Return a copy with one more generation, whose private key is held offline."""
         others = [item for item in self.ring.generations if item.generation != entry.generation]
         ring = dataclasses.replace(
             self.ring,
             generations=tuple(sorted((*others, entry), key=lambda item: item.generation)),
             asked={**self.ring.asked, entry.generation: asked},
         )
-        return BackedUpKey(ring, {**self.signers, entry.generation: signer})
+        return BackedUpKey(ring, {number: key for number, key in self.signers.items() if number != entry.generation})
 
     def signing_with(self, trusted: Collection[str]) -> BackedUpKey:
         """Return a copy whose active key is the newest private key with an ID in ``trusted``.
@@ -134,7 +139,9 @@ class KeyBackup:
             merged = keys.get(name, BackedUpKey(KeyRing(), {}))
             for entry in other.ring.generations:
                 signer = other.signers.get(entry.generation)
-                if entry.key_id in trusted and signer is not None and entry.generation not in merged.signers:
+                # Another history of the world may have used the same generation number for a different key.
+                present = merged.signers.get(entry.generation)
+                if entry.key_id in trusted and signer is not None and not (present and present.key_id in trusted):
                     merged = merged.with_signer(entry, other.ring.asked.get(entry.generation, entry.generation), signer)
             keys[name] = merged
         peer_ids = {member.member_id: member.peer_id for member in directory.members}

@@ -1,4 +1,4 @@
-"""Replace the validators' keys during a restore, if too many are lost to form a quorum.
+"""Replace the validators' keys during a restore, if too many are lost or revoked to form a quorum.
 
 Normally a new membership directory becomes active only after the current validators have committed a block that
 announces it. Without their keys, no such block can be committed. A rekey directory therefore already applies to the
@@ -9,29 +9,34 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.keys import generate
+from agentworld_client.util.text import listing
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_control.restore.restore_point import RestorePoint, check_voters, last_directory
+from agentworld_control.restore.unsigned_backup import find_offline_key_ids, restrict_to_party
+from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     find_member,
+    is_quorum,
     key_entry,
-    missing_voters,
     next_directory,
+    revoked_key,
+    usable_governance,
 )
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import governance_keys, members_by_party
 from agentworld_core.membership.rotation import KeyRing
-from agentworld_core.messages import Directory
+from agentworld_core.messages import Directory, KeyEntry, Revocation
 from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
 _EMPTY_KEY = BackedUpKey(KeyRing(), {})
+_NEW_KEYS = "--new-keys (spec.restore.newKeys in a manifest)"
 
 
 async def prepare_restore_keys(
@@ -53,34 +58,120 @@ async def prepare_restore_keys(
 
     Raise InvalidField if the world could never commit a block with the available keys.
     """
-    own_point = _restrict_to_party(copy, topology.party) if topology.party else copy
-    backup = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
+    backup = copy.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
+    last, revoked = await last_directory(source, copy), copy.revoked_key_ids
     held = backup.key_ids.union(signer.key_id for signer in others)
-    if new_keys and not topology.party and missing_voters(copy.directory, held):
-        return rekey_validators(backup, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
-    check_voters(copy.directory, held, topology.party)
-    return backup, None
-
-
-def _restrict_to_party(point: RestorePoint, party: str) -> RestorePoint:
-    """Return a copy of the restore point whose directory lists only the members and governance key of one party."""
-    key_id = governance_keys(point.directory).get(party)
-    party_directory = dataclasses.replace(
-        point.directory,
-        members=members_by_party(point.directory).get(party, ()),
-        governance=tuple(key for key in point.directory.governance if key.key_id == key_id),
+    peer_ids = {peer_id_of(signer.public_key) for signer in (*backup.identities.values(), *others)}
+    governance = restrict_to_party(last, topology.party)
+    available = held | find_offline_key_ids(copy.opened, topology.keys)
+    leaked = [key.key_id for key in governance.governance if key.key_id in revoked]
+    valid_count = len([key for key in usable_governance(governance, revoked) if key.key_id in available])
+    replaces_governance = bool(leaked) and valid_count < governance.governance_threshold
+    try:
+        check_voters(last, held, topology.party)
+        if replaces_governance:
+            remedy = "join the world again with a new card" if topology.party else f"replace them with {_NEW_KEYS}"
+            message = f"the world needs governance keys that have since been revoked: {listing(leaked)}"
+            raise InvalidField(message, field="spec.governance", remedy=remedy)
+        for directory in (copy.directory, last):
+            _check_quorum(directory, topology, held=held, revoked=revoked, peer_ids=peer_ids)
+    except InvalidField:
+        if not new_keys or topology.party:
+            raise
+    else:
+        return _without_outdated_rings(backup, topology, last), None
+    successors = None
+    if replaces_governance:
+        backup, successors = _replace_governance(backup, topology, revoked)
+    return rekey_validators(
+        backup, topology, last, now_ms=now_ms, others=others, governance=successors, revocations=copy.revocations
     )
-    return dataclasses.replace(point, directory=party_directory)
+
+
+def _check_quorum(
+    directory: Directory,
+    topology: Topology,
+    *,
+    held: Collection[str],
+    revoked: Collection[str],
+    peer_ids: Collection[str],
+) -> None:
+    """Raise InvalidField unless a quorum can vote. The members of other parties are assumed to be able to."""
+    declared = {node.node_id for node in topology.members}
+    absent: dict[str, list[str]] = {}
+    for member in restrict_to_party(directory, topology.party).members:
+        valid_ids = [key.key_id for key in member.keys if key.key_id not in revoked]
+        if member.member_id not in declared:
+            cause = "not a voting validator in the manifests"
+        elif not valid_ids:
+            cause = "the key has since been revoked"
+        elif not any(key_id in held for key_id in valid_ids):
+            cause = "the key is missing"
+        elif len(directory.members) > 1 and member.peer_id and member.peer_id not in peer_ids:
+            cause = "the network identity is missing"  # the other members would drop its votes
+        else:
+            continue
+        absent.setdefault(cause, []).append(member.member_id)
+    if is_quorum(directory, {member.member_id for member in directory.members}.difference(*absent.values())):
+        return
+    causes = " and ".join(f"{listing(names)} ({cause})" for cause, names in absent.items())
+    remedy = "supply the missing manifests, keys or identities"
+    if not topology.party:
+        remedy = f"use {_NEW_KEYS} to continue with the declared validators and new keys, or {remedy}"
+    raise InvalidField(f"no block can be committed without {causes}", field="spec.validators", remedy=remedy)
+
+
+def _without_outdated_rings(backup: KeyBackup, topology: Topology, directory: Directory) -> KeyBackup:
+    """Drop the key rings that have only retired keys, which the control plane would otherwise put back into use."""
+    keys = dict(backup.keys)
+    for node in topology.members:
+        member, newest = find_member(directory, node.node_id), keys.get(node.key, _EMPTY_KEY).ring.newest
+        if member and newest and all(key.generation > newest.generation for key in member.keys):
+            del keys[node.key]
+    return dataclasses.replace(backup, keys=keys)
+
+
+def _replace_governance(
+    backup: KeyBackup, topology: Topology, revoked: Collection[str]
+) -> tuple[KeyBackup, list[KeyEntry]]:
+    """Choose an unrevoked key for each of the World's governance keys. Return the extended backup, and these keys."""
+    keys, entries = dict(backup.keys), []
+    for name in topology.governance_keys:
+        key, spec = keys.get(name, _EMPTY_KEY), topology.key(name).spec
+        entry = key.ring.newest
+        generation = entry.generation + 1 if entry else spec.generation
+        if spec.public_key:
+            declared = key_entry(bytes.fromhex(spec.public_key), generation)
+            entry = key.ring.by_id(declared.key_id) or declared
+            if entry.key_id in revoked:
+                remedy = f"set a new public key in MembershipKey {name}"
+                raise InvalidField("has been revoked", field="spec.publicKey", value=spec.public_key, remedy=remedy)
+            key = key.with_public_key(entry, spec.generation)
+        elif entry is None or entry.key_id in revoked:
+            signer = generate()
+            entry = key_entry(signer.public_key, generation)
+            key = key.with_signer(entry, spec.generation, signer)
+        keys[name] = BackedUpKey(dataclasses.replace(key.ring, active_key_id=entry.key_id), key.signers)
+        entries.append(entry)
+    return dataclasses.replace(backup, keys=keys), entries
 
 
 def rekey_validators(
-    kept: KeyBackup, topology: Topology, last: Directory, *, now_ms: int, others: Sequence[Ed25519Signer] = ()
+    kept: KeyBackup,
+    topology: Topology,
+    last: Directory,
+    *,
+    now_ms: int,
+    others: Sequence[Ed25519Signer] = (),
+    governance: Sequence[KeyEntry] | None = None,
+    revocations: Sequence[Revocation] = (),
 ) -> tuple[KeyBackup, Draft]:
     """Generate a new key for each validator, and draft the membership directory that lists only these keys.
 
     ``last`` is the world's latest directory. Return the key backup with the new keys added, and the draft. The draft is
     signed with the governance keys in the backup and in ``others``; ``Draft.missing`` names any further required
-    signers.
+    signers. ``governance`` replaces the governance keys too. The draft lists the ``revocations``, which the nodes could
+    not verify otherwise if later governance keys have signed them.
     """
     keys = dict(kept.keys)
     identities = dict(kept.identities)
@@ -102,10 +193,16 @@ def rekey_validators(
         extended = previous_key.with_signer(entry, topology.key(node.key).spec.generation, signer)
         keys[node.key] = extended.signing_with([entry.key_id])
         members.append(build_member(node, peer_id_of(identity.public_key), (entry,)))
-    changes = DirectoryChanges(members=members, reason="the validators have lost their keys")
+    changes = DirectoryChanges(
+        members=members,
+        governance=governance,
+        governance_threshold=topology.world.spec.governance.threshold if governance else None,
+        revoked=[revoked_key(statement) for statement in revocations],
+        reason="the validators have lost their keys",
+    )
     directory = dataclasses.replace(next_directory(last, changes, now_ms=now_ms), activation_delay=0)
-    governance = [entry.key_id for entry in last.governance]
+    governance_ids = [entry.key_id for entry in (*last.governance, *directory.governance)]
     held = [*others, *(signer for key in keys.values() for signer in key.signers.values())]
-    signers = {signer.key_id: signer for signer in held if signer.key_id in governance}
+    signers = {signer.key_id: signer for signer in held if signer.key_id in governance_ids}
     draft = functools.reduce(Draft.signed, signers.values(), Draft(document=directory, current=last))
     return dataclasses.replace(kept, keys=keys, identities=identities), draft

@@ -6,21 +6,19 @@ signatures links them to the genesis. Only small objects are read here. The node
 
 from __future__ import annotations
 
-import asyncio
+import dataclasses
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
+from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.util.text import listing
-from agentworld_control.restore.key_backup import DecryptedBackup, KeyBackup, decrypt_backup
-from agentworld_control.restore.unsigned_backup import select_listed_keys
+from agentworld_control.restore.key_backup import BackedUpKey, DecryptedBackup, KeyBackup, decrypt_backup
+from agentworld_control.restore.unsigned_backup import find_offline_key_ids, restrict_to_party, select_listed_keys
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
-from agentworld_core.ledger.validate import check_standalone
+from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.manifests.resources import Resource, Validator
-from agentworld_core.membership.directory import check_next_directory, missing_voters
+from agentworld_core.membership.directory import missing_voters, trusted_key_ids
 from agentworld_core.membership.parties import governance_keys
-from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.topology import Topology
 
@@ -32,7 +30,8 @@ class RestorePoint:
     ``is_past`` is whether the bucket has later blocks, and ``directory`` is the membership directory at ``height``.
     ``kept`` is the newest key backup that governance has signed, or None if there is none. ``opened`` are all backups
     that could be decrypted, newest first; only keys that the directory lists are taken from them. ``ignored`` holds
-    warnings about data that failed verification.
+    warnings about data that failed verification. ``history`` has the directories of all known epochs, and ``committed``
+    is the newest one in the blocks up to ``height``.
     """
 
     height: int
@@ -42,6 +41,19 @@ class RestorePoint:
     opened: tuple[KeyBackup, ...] = ()
     revocations: tuple[Revocation, ...] = ()
     ignored: tuple[str, ...] = ()
+    history: tuple[Directory, ...] = ()
+    committed: Directory | None = None
+
+    @property
+    def key_ids(self) -> set[str]:
+        """The IDs of the private keys in all decrypted backups."""
+        return {key_id for backup in self.opened for key_id in backup.key_ids}
+
+    @property
+    def revoked_key_ids(self) -> set[str]:
+        """The IDs of all keys that are known to be revoked, even after ``height``."""
+        listed = {item.key_id for directory in self.history[-1:] for item in directory.revoked}
+        return listed.union(item.key_id for item in self.revocations)
 
     def keys(self, topology: Topology) -> KeyBackup | None:
         """Return the keys and manifests for resuming the world with this topology, or None if no backup was decrypted.
@@ -52,140 +64,94 @@ class RestorePoint:
         """
         if not self.opened:
             return self.kept
-        listed = select_listed_keys(self.opened, self.directory, topology)
-        return listed if self.kept is None else self.kept.completed([listed], self.directory)
+        backup = self.kept or KeyBackup(manifests=(), keys={}, identities={})
+        offline, committed = find_offline_key_ids(self.opened, topology.keys), self.committed or self.directory
+        # The active directory comes last, so that it decides which key and identity each node starts with.
+        for directory in (*self.history[-1:], committed, self.directory):
+            listed = select_listed_keys(self.opened, restrict_to_party(directory, topology.party), topology)
+            backup = backup.completed([listed], directory)
+            keys = {name: _with_offline_keys(backup.keys[name], key, offline) for name, key in listed.keys.items()}
+            backup = dataclasses.replace(
+                backup, keys={**backup.keys, **keys}, manifests=(self.kept or listed).manifests
+            )
+        valid = trusted_key_ids(self.directory) - self.revoked_key_ids
+        lasting = valid & trusted_key_ids(committed)
+        keys = {name: key.signing_with(valid).signing_with(lasting) for name, key in backup.keys.items()}
+        return dataclasses.replace(backup, keys={name: key for name, key in keys.items() if key.ring.generations})
 
 
-async def find_restore_point(source: BucketSource, *, height: int | None, identity: str | None) -> RestorePoint:
+def _with_offline_keys(key: BackedUpKey, listed: BackedUpKey, offline: Collection[str]) -> BackedUpKey:
+    """Add the offline keys of ``listed`` to a key ring. A lost key stays out, so that the control plane replaces it."""
+    for entry in listed.ring.generations:
+        if entry.key_id in offline and key.ring.by_id(entry.key_id) is None:
+            key = key.with_public_key(entry, listed.ring.asked[entry.generation])
+            key = BackedUpKey(dataclasses.replace(key.ring, active_key_id=entry.key_id), key.signers)
+    return key
+
+
+async def find_restore_point(
+    source: BucketSource, *, height: int | None, identity: str | None, has_other_keys: bool = False
+) -> RestorePoint:
     """Read and verify the restore point at ``height``, or at the bucket's newest block if ``height`` is None.
 
     ``identity`` is the text of an age key file that decrypts the key backups; with None, no keys are read. The bucket
     is untrusted, so everything is verified by signatures that lead back to the genesis. Raise an AgentWorldError that
-    explains what is missing or invalid.
+    explains what is missing or invalid. With ``has_other_keys``, a bucket without key backups is accepted.
     """
-    if height is None:
-        newest = 0 if (tip := await source.tip()) is None else tip.height
-    else:
-        newest = await source.last_height()  # the blocks after `height` may be damaged
-    if not newest:
-        remedy = (
-            "wait until storage.bucketComplete is true in the World's status. Nodes of older releases do not list"
-            " their blocks in the bucket"
-        )
-        raise NotFound("the bucket does not list any blocks of this world yet", field="bucket", remedy=remedy)
-    if height is not None and height > newest:
-        raise NotAvailable(f"the newest block in the bucket is at height {newest}", field="--height", value=height)
-    last = await source.block(newest if height is None else height)
-    directories, ignored = await _read_directories(source)
-    epoch = last.block.directory_epoch
-    if not 1 <= epoch <= len(directories):
-        raise NotFound(
-            "the bucket has no valid membership directory for this epoch",
-            field="epoch",
-            value=epoch,
-            remedy="; ".join(ignored) or None,
-        )
-    # Verify the block's signatures. Otherwise the holder of a retired governance key could forge a block that names an
-    # epoch in which that key was valid, and then sign key backups and revocations with it.
-    check_standalone(last, directories[epoch - 1])
-    # Key backups and revocations may be newer than the block, so later directories can verify them too.
-    current_and_later = directories[epoch - 1 :]
-    revocations, revocation_warnings = await _read_revocations(source, current_and_later)
-    signed_backup, decrypted = None, tuple[KeyBackup, ...]()
-    if identity is not None:
-        signed_backup, decrypted = await _read_key_backups(
-            source, identity, current_and_later, revoked=[item.key_id for item in revocations]
-        )
-        if not signed_backup:
-            ignored += (_UNSIGNED_WARNING,)
-    return RestorePoint(
-        height=last.block.height,
-        is_past=last.block.height < newest,
-        directory=directories[epoch - 1],
-        kept=signed_backup,
-        opened=decrypted,
-        revocations=revocations,
-        ignored=(*ignored, *revocation_warnings),
+    chain = await check_restorable(source, height=height)
+    point = RestorePoint(
+        height=chain.height,
+        is_past=chain.is_past,
+        directory=chain.active,
+        kept=None,
+        revocations=chain.revocations,
+        ignored=chain.warnings,
+        history=chain.directories,
+        committed=chain.committed,
     )
+    if identity is None:
+        return point
+    if encrypted := await source.sealed_keys():
+        return _with_key_backups(point, encrypted, identity=identity, genesis_hash=source.genesis_hash)
+    if has_other_keys:
+        return dataclasses.replace(point, ignored=(*point.ignored, NO_KEY_BACKUP))
+    remedy = "use --keys to specify the `keys` directory from a copy of the world, and -f for its manifests"
+    raise NotFound(NO_KEY_BACKUP, field="--identity", remedy=remedy)
 
 
+NO_KEY_BACKUP = "the bucket contains no key backup of this world"
 _UNSIGNED_WARNING = (
     "no key backup in the bucket is signed by enough governance keys, so only the keys and members listed in the"
     " signed membership directory are restored. You must supply all other settings of the world's manifests again"
 )
 
 
-async def _read_directories(source: BucketSource) -> tuple[list[Directory], tuple[str, ...]]:
-    """Return the verified chain of membership directories from the genesis on, and a warning for each invalid one."""
-    first, *others = await source.directories()
-    chain, warnings = [first], list[str]()
-    for directory in others:
-        try:
-            check_next_directory(chain[-1], directory)
-        except AgentWorldError as error:
-            warnings.append(f"ignoring a membership directory of epoch {directory.epoch}: {error}")
-        else:
-            chain.append(directory)
-    return chain, tuple(warnings)
-
-
-async def _read_revocations(
-    source: BucketSource, directories: Sequence[Directory]
-) -> tuple[tuple[Revocation, ...], tuple[str, ...]]:
-    """Return the bucket's revocations that are valid under one of the directories, and a warning if others exist."""
-    verified, unverified_key_ids = list[Revocation](), list[str]()
-    for statement in (await source.revocations()).statements:
-        await asyncio.sleep(0)  # there may be thousands, so let the operator's other tasks run
-        if any(_is_valid_revocation(directory, statement) for directory in directories):
-            verified.append(statement)
-        else:
-            unverified_key_ids.append(statement.key_id)
-    if not unverified_key_ids:
-        return tuple(verified), ()
-    warning = (
-        "ignoring the revocations of these keys, because they lack valid governance signatures:"
-        f" {listing(unverified_key_ids)}"
-    )
-    return tuple(verified), (warning,)
-
-
-def _is_valid_revocation(directory: Directory, statement: Revocation) -> bool:
-    """Return whether the directory's governance keys have validly signed the revocation."""
-    try:
-        check_revocation(statement, directory, forced=True)
-    except AgentWorldError:
-        return False
-    return True
-
-
-async def _read_key_backups(
-    source: BucketSource, identity: str, directories: Sequence[Directory], *, revoked: Collection[str]
-) -> tuple[KeyBackup | None, tuple[KeyBackup, ...]]:
-    """Decrypt the bucket's key backups, and return the newest one that governance has signed, and all of them.
-
-    The first value is None if no backup is validly signed. Raise NotFound if the bucket has no backups, and
-    InvalidField if ``identity`` decrypts none of them.
-    """
-    encrypted = await source.sealed_keys()
-    if not encrypted:
-        remedy = "use --keys to specify the `keys` directory from a copy of the world"
-        raise NotFound("the bucket contains no key backup of this world", field="--identity", remedy=remedy)
-    decrypted, first_error = list[DecryptedBackup](), None
+def _with_key_backups(
+    point: RestorePoint, encrypted: Sequence[bytes], *, identity: str, genesis_hash: str
+) -> RestorePoint:
+    """Add the key backups, given newest first. Raise InvalidField if ``identity`` decrypts none of them."""
+    decrypted, first_error, warnings = list[DecryptedBackup](), None, list(point.ignored)
     for data in encrypted:
         try:
             decrypted.append(decrypt_backup(data, identity))
-        except InvalidField as error:  # encrypted for previous recipients, or uploaded by an outsider
-            first_error = first_error or error
+        except InvalidField as error:  # encrypted for other recipients, damaged, or uploaded by an outsider
+            if first_error is None and not decrypted:
+                first_error = error
+                warnings.append("the newest key backup is damaged or has other recipients, so older ones are used")
     if first_error is not None and not decrypted:
         raise first_error
+    # Key backups may be newer than the block, so later directories can verify them too.
+    directories, revoked = point.history[point.directory.epoch - 1 :], point.revoked_key_ids
     signed = [
         backup
         for backup in decrypted
-        if any(backup.is_by(item, genesis_hash=source.genesis_hash, revoked=revoked) for item in directories)
+        if any(backup.is_by(item, genesis_hash=genesis_hash, revoked=revoked) for item in directories)
     ]
     newest = max(signed, key=lambda backup: backup.made_ms, default=None)
-    signed_backup = newest.kept if newest else None
-    return signed_backup, tuple(backup.kept for backup in decrypted)
+    if newest is None:
+        warnings.append(_UNSIGNED_WARNING)
+    opened = tuple(backup.kept for backup in decrypted)
+    return dataclasses.replace(point, kept=newest.kept if newest else None, opened=opened, ignored=tuple(warnings))
 
 
 async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
@@ -194,12 +160,7 @@ async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
     A directory becomes active only some blocks after it is committed. The result is therefore either the directory that
     is active at the restore point, or its successor.
     """
-    for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
-        for height in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
-            change = (await source.header(height)).directory_change
-            if change is not None and change.epoch == directory.epoch:
-                return directory
-    return copy.directory
+    return copy.committed or (await check_restorable(source, height=copy.height)).committed
 
 
 def check_voters(directory: Directory, key_ids: Collection[str], party: str = "") -> None:

@@ -9,16 +9,38 @@ are ignored.
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
-from agentworld_core.manifests.resources import API_VERSION
+from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Resource
+from agentworld_core.membership.parties import addresses_of, governance_keys, members_by_party, party_of_id
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory, KeyEntry
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, Topology
-from agentworld_core.signing import Ed25519Signer
+from agentworld_core.signing import Ed25519Signer, key_id_of
+
+_MAX_JOIN_PEERS = 64
+
+
+def restrict_to_party(directory: Directory, party: str) -> Directory:
+    """Return the directory with only the members and the governance key of a party, or all of it without a party."""
+    if not party:
+        return directory
+    key_id = governance_keys(directory).get(party)
+    governance = tuple(key for key in directory.governance if key.key_id == key_id)
+    members = members_by_party(directory).get(party, ())
+    return dataclasses.replace(directory, members=members, governance=governance, governance_threshold=1)
+
+
+def find_offline_key_ids(copies: Sequence[KeyBackup], resources: Iterable[Resource]) -> set[str]:
+    """Return the IDs of the keys that are held offline, according to a manifest or to a key ring without secrets."""
+    public_keys = [item.spec.public_key for item in resources if isinstance(item, MembershipKey)]
+    rings = [key.ring for backup in copies for key in backup.keys.values() if not key.signers]
+    recorded = {entry.key_id for ring in rings for entry in (ring.active, ring.newest) if entry}
+    return recorded.union(key_id_of(bytes.fromhex(text)) for text in public_keys if text)
 
 
 def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> KeyBackup:
@@ -63,18 +85,24 @@ def _assign_governance_keys(
     """Assign the directory's governance keys to MembershipKey names, which the directory itself does not record.
 
     A manifest with the same public key decides first, and then the name in a backup. An untrusted name is harmless
-    here, because all governance keys have equal weight. The remaining keys get the remaining names in order.
+    here, because all governance keys have equal weight. The remaining keys get the remaining names in order. A key
+    that the World has since replaced with another MembershipKey gets a name of its own.
     """
     public_keys = {key.spec.public_key: key.name for key in topology.keys if key.spec.public_key}
+    names = {*topology.governance_keys, *(key.name for key in topology.keys if key.spec.purpose == "Governance")}
     assigned, unassigned_keys = dict[str, KeyEntry](), []
     for entry in directory.governance:
         owner = public_keys.get(entry.public_key.hex()) or _name_in_backups(backups, entry)
-        if owner in topology.governance_keys and owner not in assigned:
+        if owner in names and owner not in assigned:
             assigned[owner] = entry
         else:
             unassigned_keys.append(entry)
-    unassigned_names = [name for name in topology.governance_keys if name not in assigned]
-    return assigned | dict(zip(unassigned_names, unassigned_keys, strict=False))
+    with_other_keys = {*public_keys.values(), *(name for backup in backups for name in backup.keys)}
+    for entry in unassigned_keys:
+        taken = {*assigned, *with_other_keys} if _name_in_backups(backups, entry) else set(assigned)
+        free_names = (name for name in topology.governance_keys if name not in taken)
+        assigned[next(free_names, f"former-governance-{entry.key_id[:12]}")] = entry
+    return assigned
 
 
 def _name_in_backups(backups: Sequence[KeyBackup], entry: KeyEntry) -> str:
@@ -94,6 +122,18 @@ def build_world_manifest(copies: Sequence[KeyBackup], directory: Directory) -> d
     governance = {"keys": names, "threshold": directory.governance_threshold}
     consensus, validators = {"faultModel": directory.fault_model}, {"replicas": 0}
     return _manifest("World", directory.world_id, validators=validators, consensus=consensus, governance=governance)
+
+
+def build_party_manifest(
+    copies: Sequence[KeyBackup], directory: Directory, *, party: str, genesis_hash: str
+) -> dict[str, Any]:
+    """Build the World manifest of one party from the membership directory of a shared world."""
+    addresses = addresses_of(directory)
+    own = itertools.takewhile(bool, (addresses.get(f"{party}-{number}") for number in itertools.count()))
+    peers = sorted({address for member_id, address in addresses.items() if party_of_id(member_id) != party})
+    join = {"genesisHash": genesis_hash, "addresses": list(own), "peers": peers[:_MAX_JOIN_PEERS]}
+    spec = build_world_manifest(copies, restrict_to_party(directory, party))["spec"]
+    return _manifest("World", party, **spec, worldId=directory.world_id, join=join)
 
 
 def build_missing_manifests(

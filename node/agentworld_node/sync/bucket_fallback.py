@@ -62,6 +62,15 @@ class BucketFallback:
         """Whether a restored node has yet to learn whether the bucket has gained blocks since the restore."""
         return self.bucket.ownership.delays_votes
 
+    @property
+    def _is_at_restore_point(self) -> bool:
+        """Whether the node has exactly the blocks that were restored from another bucket, and no later one is known.
+
+        The world's own bucket may have been lost with the original world, and would then never answer.
+        """
+        settings = self.bucket.settings.content
+        return settings.restored is not None and settings.reached <= self.ledger.height == settings.restored.height
+
     async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
         """Download the next blocks from the backup bucket, from ``first_height`` on.
 
@@ -92,7 +101,7 @@ class BucketFallback:
         if blocks is None:
             # The bucket did not answer, so it may still hold blocks. If we reported the restore as finished,
             # validators could commit new blocks at heights that the bucket already has.
-            self._restoring = was_restoring
+            self._restoring = was_restoring and not self._is_at_restore_point
         else:
             self._restoring, self._has_reached_end = bool(blocks), not blocks
         if not blocks:

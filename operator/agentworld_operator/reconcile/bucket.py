@@ -15,17 +15,16 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
 from agentworld_client.bucket.owners import Owners, read_owners
+from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
 from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
-from agentworld_control.restore.rekey import prepare_restore_keys
-from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
+from agentworld_control.restore.plan import plan_restore
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
-from agentworld_core.messages import Revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import decode_text
@@ -39,7 +38,7 @@ from agentworld_operator.reconcile.declaration import declared_hash
 from agentworld_operator.reconcile.instance import find_instance
 from agentworld_operator.reconcile.read import read_referenced
 from agentworld_operator.reconcile.scope import WorldScope
-from agentworld_operator.resources.objects import Object, data_of
+from agentworld_operator.resources.objects import Object, data_of, identity_secret
 from agentworld_operator.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -62,6 +61,7 @@ _KEYS_REMEDY = (
 
 _PORTS_VALUE = "the Helm value networkPolicy.objectStorePorts"
 _TOKEN_SERVICE_UNREACHABLE = "the token service is unreachable"  # noqa: S105 - obstore keeps only an error's text
+_NO_SUCH_BUCKET = "NoSuchBucket"
 _MANIFEST_FIELDS = {
     "bucket": (
         _FROM_FIELD,
@@ -174,10 +174,6 @@ class _RestorePointSearch:
         then resumes from the newest of these blocks instead.
         """
         restore, own_bucket = self.restore, self.world.spec.storage.object_store
-        identity = None
-        if restore.identity_ref is not None:
-            secret = self.access.secrets[SecretEntry(**vars(restore.identity_ref))]
-            identity = decode_text(secret, field=_IDENTITY_FIELD)
         source_bucket = restore.from_ or own_bucket
         if source_bucket is None:
             raise InvalidField(
@@ -188,40 +184,59 @@ class _RestorePointSearch:
         with self.access.open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
             genesis_hash = await find_genesis(store, declared_hash(self.world) or None)
             source = BucketSource(store, genesis_hash)
-            point = await find_restore_point(source, height=restore.height, identity=identity)
-            if source_bucket == own_bucket and not point.is_past:
-                return await self._build_handoff(source, point, user_keys)
-        # The World's own bucket, which will receive the new blocks, may already have some.
-        own_ids: Mapping[int, str | None] = {}
-        if own_bucket is not None and own_bucket.has_credentials:
-            with self.access.open(own_bucket, _STORE_FIELD) as store:
-                own_ids = await _boundary_block_ids(BucketSource(store, genesis_hash), point.height)
+            if source_bucket == own_bucket and restore.height in (None, await source.last_height()):
+                return await self._plan(source, user_keys, height=restore.height)
+            point = await check_restorable(source, height=restore.height)
+        own_ids = await self._read_own_ids(genesis_hash, point.height)
         with self.access.open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             source_ids = {height: await source.block_id(height) for height in own_ids}
             if not _has_own_continuation(own_ids, source_ids, point.height):
-                handoff = await self._build_handoff(source, point, user_keys)
-                return dataclasses.replace(handoff, past=RestoreSpec(from_=source_bucket, height=point.height))
+                past = RestoreSpec(from_=source_bucket, height=point.height)
+                return await self._plan(source, user_keys, height=point.height, past=past)
         # The world was restored from this point before, has committed blocks since, and has been lost again.
         with self.access.open(own_bucket or source_bucket, _STORE_FIELD) as store:
-            source = BucketSource(store, genesis_hash)
-            newest_point = await find_restore_point(source, height=None, identity=identity)
-            return await self._build_handoff(source, newest_point, user_keys)
+            return await self._plan(BucketSource(store, genesis_hash), user_keys, height=None)
 
-    async def _build_handoff(
-        self, source: BucketSource, point: RestorePoint, user_keys: Mapping[str, Ed25519Signer]
+    async def _read_own_ids(self, genesis_hash: str, height: int) -> Mapping[int, str | None]:
+        """Return the block ids around ``height`` in the World's own bucket, which will receive the new blocks."""
+        own_bucket = self.world.spec.storage.object_store
+        if own_bucket is None or not own_bucket.has_credentials:
+            return {}
+        try:
+            with self.access.open(own_bucket, _STORE_FIELD) as store:
+                return await _boundary_block_ids(BucketSource(store, genesis_hash), height)
+        except NotAvailable as error:
+            if _NO_SUCH_BUCKET in error.message:
+                return {}
+            # A bucket that does not answer may have newer blocks, which the restored world would lose.
+            error.remedy = ". ".join(filter(None, [error.remedy, "If this bucket is lost, specify another one"]))
+            raise
+
+    async def _plan(
+        self,
+        source: BucketSource,
+        user_keys: Mapping[str, Ed25519Signer],
+        *,
+        height: int | None,
+        past: RestoreSpec | None = None,
     ) -> RestoreHandoff:
-        restore, extra_keys = self.restore, [*user_keys.values()]
-        key_backup, rekey = await prepare_restore_keys(
-            source, point, self.topology, new_keys=restore.new_keys, now_ms=self.now_ms, others=extra_keys
+        identity = None
+        if self.restore.identity_ref is not None:
+            secret = self.access.secrets[SecretEntry(**vars(self.restore.identity_ref))]
+            identity = decode_text(secret, field=_IDENTITY_FIELD)
+        plan = await plan_restore(
+            source,
+            [self.world, *self.topology.validators, *self.topology.keys],
+            height=height,
+            identity=identity,
+            now_ms=self.now_ms,
+            new_keys=self.restore.new_keys,
+            referenced_keys=[*user_keys.values()],
         )
-        genesis = await source.genesis()
-        revocations = Revocations(genesis.world_id, point.revocations)
-        for warning in point.ignored:
+        for warning in plan.warnings:
             log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
-        return RestoreHandoff(
-            genesis=genesis, kept=key_backup, revocations=revocations, height=point.height, renewal=rekey
-        )
+        return plan.build_handoff(past)
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
@@ -288,8 +303,11 @@ async def _read_ca_bundle(kube: KubernetesApi, world: World) -> str:
 
 
 async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
-    """Return the private keys in the Secrets that MembershipKeys name in ``spec.secretRef``, by key id."""
+    """Return the private keys in ``spec.secretRef`` of the MembershipKeys, and the network identities, by key id."""
     names = [key.spec.secret_ref.name for key in topology.keys if key.spec.secret_ref is not None]
+    for validator in topology.validators:
+        reference = validator.spec.identity.secret_ref
+        names.append(identity_secret(validator.name) if reference is None else reference.name)
     secrets = await asyncio.gather(*(kube.get("Secret", topology.world.metadata.namespace, name) for name in names))
     return {key_id: signer for secret in secrets for key_id, signer in keys_in(secret).items()}
 

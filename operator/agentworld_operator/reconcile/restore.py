@@ -134,7 +134,7 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
         return _reject_handoff(
             world.name, f"it belongs to the world {handoff.genesis.world_id}; set spec.worldId of the World to this ID"
         )
-    if handoff.past is None and handoff.renewal is None and world.spec.restore and world.spec.restore.from_:
+    if handoff.past is None and world.spec.restore and world.spec.restore.from_:
         past = RestoreSpec(from_=world.spec.restore.from_, height=handoff.height)
         handoff = dataclasses.replace(handoff, past=past)
     if handoff.past is None and world.spec.storage.object_store is None:
@@ -195,9 +195,7 @@ async def _create_missing_resources(scope: WorldScope, handoff: RestoreHandoff) 
     The Secrets with the Validators' network identities are created first. Return ``Kind name`` for each created object.
     """
     topology, kube, namespace = scope.topology, scope.context.kube, scope.world.metadata.namespace
-    present = {(type(item).__name__, item.name) for item in (*topology.validators, *topology.keys)}
-    missing = [item for item in handoff.kept.manifests if (item["kind"], name_of(item)) not in present]
-    members = [item for item in missing if item["kind"] != "World"]
+    members = handoff.kept.manifests
     secrets = identity_secrets([*topology.validators, *map(parse_manifest, members)], handoff.kept)
     created = []
     for manifest in (*secrets, *members):

@@ -114,8 +114,8 @@ async def check_restore(folder: Path, port: int, *, reported: int) -> None:
         return
     chain, files = long_chain(), [write_manifests(folder, port)]
     trusted = chain.bundles[0].block.prev_block_hash
-    async with open_restore_job(None, files, None, height=None, region="", genesis_hash=trusted) as job:
-        report = await job.into(Path(tempfile.mkdtemp(dir=folder)) / "world", keys=None, new_keys=True)
+    async with open_restore_job(None, files, None, height=None, region="", genesis_hash=trusted, new_keys=True) as job:
+        report = await job.into(Path(tempfile.mkdtemp(dir=folder)) / "world")
         assert report.height >= reported
         assert report.block_hash == block_hash_of(chain.bundles[report.height - 1].block)
         for height, bundle in enumerate(chain.bundles[:reported], 1):

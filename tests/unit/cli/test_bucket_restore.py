@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.bucket_restore import _find_credentials, _parse_bucket_url
 from agentworld_core.errors import InvalidField
@@ -25,9 +24,7 @@ def test_bucket_url_is_accepted_plain_or_percent_encoded(folder: str) -> None:
     assert (store.bucket, store.prefix, world_id) == ("worlds", "my backups/größe", "aurora")
 
 
-def test_aws_environment_variables_provide_credentials_region_and_endpoint(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_aws_environment_variables_provide_credentials_region_and_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(InvalidField, match="or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
         _find_credentials([])
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
@@ -39,6 +36,4 @@ def test_aws_environment_variables_provide_credentials_region_and_endpoint(
     store, _ = _parse_bucket_url("s3://worlds/aurora", "")
     assert (store.url, store.region) == ("http://127.0.0.1:9000", "eu-west-1")
     monkeypatch.setenv("AWS_SESSION_TOKEN", "expires")
-    with pytest.raises(InvalidField, match="AWS_SESSION_TOKEN") as caught:
-        _find_credentials([])
-    assert str(caught.value) == text_snapshot
+    assert _find_credentials([])[1]["session token"] == b"expires"

@@ -11,14 +11,13 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
+from agentworld_control.restore.plan import RestorePlan, plan_restore
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_operator.plan.files import read_genesis
-from agentworld_supervisor.desired import DesiredState
-from agentworld_supervisor.restore import RestorePlan, plan_restore
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.buckets import (
     BACKUP,
@@ -233,10 +232,10 @@ async def test_standalone_validator_is_restored_with_its_weight_from_the_directo
 # The plan of `agentworld restore` when the user gives no manifest
 
 
-async def planned(buckets: Buckets, genesis_hash: str, *documents: dict[str, Any]) -> RestorePlan:
+async def planned(buckets: Buckets, genesis_hash: str) -> RestorePlan:
     """Return the restore plan for a user who can decrypt the key backup."""
-    place, given = BucketSource(ObjectStore(buckets.at("old")), genesis_hash), [("mine", item) for item in documents]
-    return await plan_restore(place, given, height=None, identity=str(PERSON))
+    place = BucketSource(ObjectStore(buckets.at("old")), genesis_hash)
+    return await plan_restore(place, [], height=None, identity=str(PERSON), now_ms=0)
 
 
 async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) -> None:
@@ -247,8 +246,11 @@ async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) ->
     forged = dataclasses.replace(without_private_keys(kept), manifests=[{**real, "spec": {**real["spec"], **evil}}])
     buckets.add_copy(genesis_hash, forged)
     found = await planned(buckets, genesis_hash)
-    assert (found.world.spec.image.repository, found.world.spec.backup.recipients) == ("", tuple(BACKUP["recipients"]))
-    assert found.restore_point.ignored == ()
+    assert (found.topology.world.spec.image.repository, found.topology.world.spec.backup.recipients) == (
+        "",
+        tuple(BACKUP["recipients"]),
+    )
+    assert found.warnings == ()
 
 
 async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(
@@ -259,15 +261,14 @@ async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed
         buckets, before, manifests=[manifest("Validator", "heavy", weight=900)]
     )
     found = await planned(buckets, genesis_hash)
-    topology = DesiredState(found.manifest_set.manifests).topology()
+    topology = found.topology
     assert topology.problems == ()
     assert {node.node_id: node.weight for node in topology.members} == {f"aurora-{number}": 1 for number in range(4)}
-    assert (found.world.spec.image.repository, found.world.spec.backup.recipients) == ("", ())
-    made = found.restore_point.keys(topology)
-    assert made is not None
+    assert (found.topology.world.spec.image.repository, found.topology.world.spec.backup.recipients) == ("", ())
+    made = found.keys
     assert made.key_ids == kept.key_ids
     assert made.keys[GOVERNANCE].ring.active_key_id == genesis.directory.governance[0].key_id
-    assert found.restore_point.ignored[0] == text_snapshot
+    assert found.warnings[0] == text_snapshot
 
 
 @pytest.mark.slow

@@ -7,17 +7,20 @@ import dataclasses
 import shutil
 from contextlib import closing, nullcontext
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.util.files import user_data_dir
+from agentworld_control.restore.key_backup import KeyBackup
+from agentworld_control.restore.plan import RestorePlan
+from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.world_file import WORLD_DB
 from agentworld_supervisor import restore as restoring
+from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.manifests import parse_documents
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
@@ -26,6 +29,8 @@ from tests.unit.core.world.agents import register
 
 pytestmark = pytest.mark.slow
 
+MANIFESTS = parse_documents([("test", manifest("World", "aurora", {}))])
+
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
@@ -33,14 +38,22 @@ def chain() -> Chain:
 
 
 @pytest.fixture(autouse=True)
-def without_keys_and_global_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restoring, "check_voters", lambda *_: None)
-    monkeypatch.setattr(restoring, "missing_voters", lambda *_: [])
+def without_global_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.sync", lambda: None)
 
 
 def names_in(folder: Path, pattern: str = "*") -> list[str]:
     return sorted(path.name for path in folder.glob(pattern))
+
+
+def build_plan(chain: Chain, height: int) -> RestorePlan:
+    return RestorePlan(
+        point=RestorePoint(height=height, is_past=False, directory=chain.genesis.directory, kept=None),
+        genesis=chain.genesis,
+        manifests=(),
+        topology=DesiredState(MANIFESTS.manifests).topology(),
+        keys=KeyBackup(manifests=(), keys={}, identities={}),
+    )
 
 
 async def restore(chain: Chain, folder: Path, *, height: int | None = None, at_height=lambda _height: None):
@@ -51,13 +64,8 @@ async def restore(chain: Chain, folder: Path, *, height: int | None = None, at_h
         replayed.add(done)
         at_height(done)
 
-    copy = SimpleNamespace(
-        keys=lambda _: None, directory=chain.genesis.directory, revocations=(), height=height or len(chain.bundles)
-    )
-    plan = restoring.RestorePlan(
-        restore_point=copy, manifest_set=parse_documents([("test", manifest("World", "aurora", {}))])
-    )
-    options = {"keys": None, "new_keys": False, "secrets": {}, "trusted_genesis": None, "sandbox": None}
+    plan = build_plan(chain, height or len(chain.bundles))
+    options = {"manifest_set": MANIFESTS, "secrets": {}, "trusted_genesis": None, "sandbox": None}
     report = await restoring.restore_world(ChainSource(chain), plan, folder, progress=progress, **options)
     return report, sorted(replayed)
 
@@ -119,13 +127,7 @@ class TestManifestsForACluster:
 
     @pytest.fixture(autouse=True)
     def save_after_every_block(self, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-        async def no_keys(*_: object, **__: object) -> tuple[None, None]:
-            return None, None
-
         monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-        monkeypatch.setattr(restoring, "prepare_restore_keys", no_keys)
-        monkeypatch.setattr(restoring, "identity_secrets", lambda *_: [])
-        monkeypatch.setattr(restoring, "RestoreHandoff", lambda **_: SimpleNamespace(manifest=lambda _name: {}))
         monkeypatch.setattr("agentworld_supervisor.resumable_verification.SAVE_INTERVAL_MS", 0)
 
     async def verify(self, chain: Chain, *, height: int = 8, stop_at: int = 0) -> list[int]:
@@ -137,11 +139,8 @@ class TestManifestsForACluster:
             if done == stop_at:
                 raise asyncio.CancelledError
 
-        copy = SimpleNamespace(kept=None, revocations=(), height=height)
-        plan = restoring.RestorePlan(
-            restore_point=copy, manifest_set=parse_documents([("test", manifest("World", "aurora", {}))])
-        )
-        options = {"location": None, "keys": None, "new_keys": False, "trusted_genesis": None}
+        plan = build_plan(chain, height)
+        options = {"location": None, "manifest_set": MANIFESTS, "trusted_genesis": None}
         with pytest.raises(asyncio.CancelledError) if stop_at else nullcontext():
             await restoring.build_restore_manifests(ChainSource(chain), plan, progress=progress, **options)
         return sorted(verified)

@@ -318,11 +318,14 @@ def test_restore_applies_manifests_only_if_the_world_does_not_exist(
     given: list[tuple[Path | None, bool]] = []
 
     class Lost:
-        async def manifests(self, *, keys: Path | None, new_keys: bool) -> list[dict[str, Any]]:
-            given.append((keys, new_keys))
+        async def manifests(self) -> list[dict[str, Any]]:
             return [secret, {"kind": "World", "metadata": {"name": "aurora"}}]
 
-    monkeypatch.setattr(kubectl_commands, "open_restore_job", lambda *_, **__: nullcontext(Lost()))
+    def open_job(*_: object, keys: Path | None, new_keys: bool, **__: object) -> nullcontext[Lost]:
+        given.append((keys, new_keys))
+        return nullcontext(Lost())
+
+    monkeypatch.setattr(kubectl_commands, "open_restore_job", open_job)
     made = cluster.invoke("restore", "s3://worlds/aurora", "-n", "agents", "--keys", "mine", "--new-keys")
     assert (made.exit_code, "aurora" in made.stdout) == (0, True), made.stderr
     assert made.stdout == text_snapshot

@@ -1,0 +1,139 @@
+"""A restore is planned only if the world can commit blocks and be governed, and the remedies for a refusal work."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.source import BucketSource
+from agentworld_control.restore.key_backup import KeyBackup
+from agentworld_control.restore.plan import RestorePlan, plan_restore
+from agentworld_core.codec import encode
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.fields import read_spec
+from agentworld_core.manifests.resources import API_VERSION, parse_manifest
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.membership.directory import check_next_directory, trusted_key_ids
+from agentworld_core.messages import Revocation
+from agentworld_core.signing import Ed25519Signer, add_signature
+from agentworld_supervisor.desired import DesiredState
+from agentworld_supervisor.restore import build_resumed_manifests
+from tests.unit.core.ledger.every_field import sample
+from tests.unit.operator import test_party
+from tests.unit.operator.buckets import BACKUP, OLD, Buckets
+from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
+from tests.unit.operator.test_restore_forgery import GOVERNANCE, manifest
+
+pytestmark = pytest.mark.real_time  # The object store uses its own threads.
+
+
+class Backup:
+    """The bucket of a world, with six blocks."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, original: Harness, **options: Any):
+        self.buckets, self.original, self.keys = Buckets(monkeypatch), original, decrypted_backup(original)
+        self.genesis_hash = self.buckets.fill("old", original, ("", 6), **options)
+        self.store, self.governor = self.buckets.at("old"), self.keys.keys[GOVERNANCE].signers[1]
+
+    async def plan(self, *manifests: dict[str, Any], **options: Any) -> RestorePlan:
+        source = BucketSource(ObjectStore(self.store), self.genesis_hash)
+        options = {"height": None, "identity": str(PERSON), "now_ms": 1} | options
+        return await plan_restore(source, [*map(parse_manifest, manifests)], **options)
+
+    def replace_keys(self, *backups: KeyBackup) -> None:
+        for item in self.store.list(f"{self.genesis_hash}/keys").collect():
+            self.store.delete(item["path"])
+        for keys in backups:
+            self.buckets.add_copy(self.genesis_hash, keys, self.governor)
+
+    async def assert_needs_new_keys(self, cause: str, *manifests: dict[str, Any]) -> None:
+        with pytest.raises(AgentWorldError, match=f"{cause}.*--new-keys"):
+            await self.plan(*manifests)
+        plan = await self.plan(*manifests, new_keys=True)
+        check_next_directory(plan.point.directory, plan.rekey.document)
+        assert trusted_key_ids(plan.rekey.document) <= plan.keys.key_ids - plan.point.revoked_key_ids
+
+
+@pytest.fixture
+async def backup(monkeypatch: pytest.MonkeyPatch) -> Backup:
+    return Backup(monkeypatch, await running(2, backup=BACKUP))
+
+
+def world(replicas: int = 2, **spec: Any) -> dict[str, Any]:
+    spec = {"validators": {"replicas": replicas}, **spec}
+    return {"apiVersion": API_VERSION, "kind": "World", "metadata": {"name": "aurora"}, "spec": spec}
+
+
+@pytest.mark.parametrize("name", ["aurora-0", GOVERNANCE])
+async def test_a_revoked_key_does_not_count(backup: Backup, name: str) -> None:
+    key_id = backup.keys.keys[name].ring.active_key_id
+    statement = dataclasses.replace(sample(Revocation), world_id="aurora", key_id=key_id, signatures=())
+    backup.store.put(f"{backup.genesis_hash}/revocations/{key_id}", encode(add_signature(statement, backup.governor)))
+    await backup.assert_needs_new_keys("revoked")
+
+
+async def test_a_quorum_needs_manifests_and_network_identities(backup: Backup) -> None:
+    await backup.assert_needs_new_keys("aurora-1 .not a voting validator", world(1))
+    backup.replace_keys(dataclasses.replace(backup.keys, identities={}))
+    await backup.assert_needs_new_keys("network identity")
+
+
+async def test_a_missing_governance_key_must_be_supplied_or_declared_offline(backup: Backup) -> None:
+    others = {name: key for name, key in backup.keys.keys.items() if name != GOVERNANCE}
+    backup.replace_keys(dataclasses.replace(backup.keys, keys=others))
+    public_key = backup.governor.public_key.hex()
+    with pytest.raises(AgentWorldError, match=public_key):
+        await backup.plan(new_keys=True)
+    assert backup.governor.key_id in (await backup.plan(key_copy=backup.keys)).keys.key_ids
+    offline = await backup.plan(manifest("MembershipKey", GOVERNANCE, purpose="Governance", publicKey=public_key))
+    assert offline.keys.keys[GOVERNANCE].ring.active.key_id == backup.governor.key_id
+
+
+async def test_a_copy_of_the_keys_replaces_lost_key_backups(backup: Backup) -> None:
+    backup.replace_keys()
+    with pytest.raises(AgentWorldError, match="--keys"):
+        await backup.plan()
+    copy = dataclasses.replace(backup.keys, manifests=())
+    assert (await backup.plan(world(), key_copy=copy)).keys.key_ids == copy.key_ids
+
+
+async def test_manifests_that_cannot_run_this_world_are_refused(backup: Backup) -> None:
+    for field, value in {"worldId": "other", "join": {}, "governance": {"keys": ["one", "two"]}}.items():
+        with pytest.raises(AgentWorldError, match=f"spec.{field}"):
+            await backup.plan(world(**{field: value}))
+
+
+async def test_only_the_users_own_manifest_keeps_the_world_stopped(backup: Backup) -> None:
+    stopped = [world(hibernated=True), manifest("Validator", "aurora-0", suspend=True)]
+    backup.replace_keys(dataclasses.replace(backup.keys, manifests=stopped))
+    topology = (await backup.plan()).topology
+    assert not any(map(topology.is_suspended, topology.nodes))
+    plan = await backup.plan(*stopped)
+    assert plan.topology.world.spec.hibernated
+    assert "spec.hibernated" in plan.warnings[0]
+
+
+async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup: Backup) -> None:
+    backup.replace_keys(dataclasses.replace(backup.keys, manifests=[world(storage={"objectStore": OLD})]))
+    replica, forwarded = "http://replica:9000", "http://127.0.0.1:9000"
+    for height, read, expected in ((4, replica, replica), (6, replica, replica), (4, forwarded, OLD["endpoint"])):
+        location = read_spec(ObjectStoreSpec, {**OLD, "endpoint": read})
+        resumed = build_resumed_manifests(await backup.plan(height=height), [], location=location, has_height=True)
+        spec = DesiredState(resumed.manifests).world.spec
+        assert spec.restore.from_.endpoint == expected
+        assert spec.storage.object_store.prefix.startswith(f"old/since-{height}-")
+
+
+async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
+    others = [Ed25519Signer(bytes([key.seed[0] + 10]) * 32) for key in test_party.GOVERNANCE.values()]
+    backup = Backup(monkeypatch, await test_party.founder(backup=BACKUP), others=others)
+    for manifests in ((), backup.keys.manifests):
+        plan = await backup.plan(*manifests)
+        assert [(node.node_id, node.address) for node in plan.topology.members] == [("aurora-0", test_party.ADDRESS)]
+        assert plan.keys.key_ids == backup.keys.key_ids
+    with pytest.raises(AgentWorldError, match="cannot roll back"):
+        await backup.plan(height=3)
