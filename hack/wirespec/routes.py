@@ -119,7 +119,8 @@ ROUTES: dict[str, tuple[Route, ...]] = {
 # Descriptions of the request and response bodies that are not messages of the schema.
 DIGEST, NOTHING, DRAFT, TIME = "Digest of the requester's set", "Empty", "Draft of the genesis", "Current time"
 GENESIS_HASH = "Genesis hash of the sender"
-RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
+NONCE, SIGN_OF_LIFE = "Nonce of a claim", "[Sign of life](#instances)"
+RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH, NONCE, SIGN_OF_LIFE)
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -142,6 +143,7 @@ REQUESTS = {
     "lease_changed": (NOTHING, NOTHING),
     "founding": (NOTHING, DRAFT),
     "compare_genesis": (GENESIS_HASH, GENESIS_HASH),
+    "prove_life": (NONCE, SIGN_OF_LIFE),
 }
 """The request and response body of each protocol between nodes: a message name, or one of ``RAW_BODIES``."""
 

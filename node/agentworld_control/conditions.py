@@ -709,6 +709,11 @@ EQUIVOCATION = "Equivocation"
 #: Action: Agree on one genesis. See docs/operations/multi-party-worlds.md or docs/operations/backup-and-restore.md.
 GENESIS_MISMATCH = "GenesisMismatch"
 
+#: This party also runs elsewhere with the same keys, so these nodes stay away from the other parties. Either they are a
+#: copy of a living original, or a restored copy has replaced them.
+#: Action: Stop one of the two. A copy that has seen its original alive must be restored again to replace it.
+DUPLICATE_PARTY = "DuplicateParty"
+
 #: Dead letters are being replayed on request, or all dead letters have been delivered or dropped.
 #: Event: Normal.
 DEAD_LETTERS_REPLAYED = "DeadLettersReplayed"

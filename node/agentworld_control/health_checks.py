@@ -24,6 +24,7 @@ from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.party_links import check_party_links
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
+from agentworld_core.instances import ORIGINAL_ALIVE, REPLACED
 from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, members_by_party, party_of, risk_warnings
@@ -135,6 +136,7 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     The faults are:
 
     - nodes with different geneses;
+    - another living instance of this party;
     - lost blocks;
     - missing or invalid keys;
     - a node whose engine cannot run modules;
@@ -145,6 +147,8 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     """
     if mismatch := describe_mismatch(observed.statuses.values(), is_party=bool(observed.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
+    sync_reasons = [status.sync_reason for status in observed.statuses.values()]
+    yield from ((reasons.DUPLICATE_PARTY, text) for text in (ORIGINAL_ALIVE, REPLACED) if text in sync_reasons)
     if not _is_being_restored(observed, before) and (lost := _describe_lost_blocks(observed)):
         yield reasons.BLOCKS_LOST, lost
     problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]

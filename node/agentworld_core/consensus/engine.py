@@ -266,6 +266,13 @@ class ConsensusEngine:
             effects.extend(self._set_timers(self._voting, now_ms, busy=busy))
         return effects
 
+    def restart_recovery(self) -> None:
+        """Sign nothing more until the peers have reported this validator's votes again."""
+        if self.recovery is not None:
+            self.recovery.restart()
+            if self._voting is not None:
+                self._voting.may_sign = False
+
     def _recover(self, event: Event) -> list[Effect]:
         """Pass the event to vote recovery, which checks after a start whether the disk has lost this validator's votes.
 

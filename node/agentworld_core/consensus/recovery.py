@@ -64,6 +64,7 @@ class VoteRecovery:
         self._last_slot = max(last_stored, _slot_before(record.recovered_at))
         # The exception is a height whose replay was interrupted: it has repeated reported votes without storing them.
         self._replayed_height = None if record.is_complete else last_stored[0]
+        self._recovered_at = record.recovered_at
         self._stored_slots = set(map(slot_of, stored))
         self._reports: dict[str, VoteReportReceived] = {}
         self._forgotten: dict[Slot, VoteReceived | Proposal] = {}
@@ -79,6 +80,17 @@ class VoteRecovery:
 
         A report from above the current height does not count.
         """
+
+    def restart(self) -> None:
+        """Discard the reports, because another process with the same key may sign after they were made."""
+        if self.state is RecoveryState.DONE:
+            # The messages that the finished recovery has dealt with must not make the record look outdated again.
+            self._last_slot = max(self._last_slot, _slot_before(self._recovered_at))
+            self._replayed_height, self.is_waived = None, False
+            self._forgotten.clear()
+        self._reports.clear()
+        self.peers_asked = self.is_needed = False
+        self.state = RecoveryState.WAITING
 
     def has_voted_before(self, height: int) -> bool:
         """Return whether this validator's disk holds a vote or proposal that it signed below the given height."""
@@ -132,6 +144,7 @@ class VoteRecovery:
             self.state = RecoveryState.WAITING
         elif height > self._last_doubtful_height():
             self.state, self.is_complete = RecoveryState.DONE, True
+            self._recovered_at = height
         elif self.is_needed or self._is_in_every_quorum(directory):
             self.state = RecoveryState.REPLAYING
         else:

@@ -69,6 +69,7 @@ class VoteReportExchange:
         self._answered: set[str] = set()
         self._skipped: set[str] = set()  # failed once, and are retried only if they turn out to be members
         self._wake = asyncio.Event()
+        self._restarted = asyncio.Event()
         remove_waiver(self.data_folder)
         if self.ledger.executes:
             # Register the handler before the network starts. A peer whose request is unknown here would conclude that
@@ -79,7 +80,14 @@ class VoteReportExchange:
         """Start asking peers which votes this node has cast before its restart, if it is a validator."""
         self._spawner.open(tasks)
         if self.engine.recovery is not None:
-            tasks.create_task(self._recover(), name="recover-votes")
+            tasks.create_task(self._recover_forever(), name="recover-votes")
+
+    def restart(self) -> None:
+        """Ask the peers again, because a copy of this validator may vote while this one is cut off from them."""
+        self.engine.restart_recovery()
+        self._answered.clear()
+        self._restarted.set()
+        self._wake.set()
 
     def blocker(self) -> str | None:
         """Return why this validator cannot vote until peers have reported its earlier votes, or None if it need not
@@ -134,6 +142,14 @@ class VoteReportExchange:
             raise Busy("this node is still processing the votes that it has received")
         return encode(report)
 
+    async def _recover_forever(self) -> None:
+        while True:
+            self._restarted.clear()
+            await self._recover()
+            if not self._restarted.is_set() and has_waiver(self.data_folder):
+                remove_waiver(self.data_folder)  # it must not apply to a later recovery
+            await self._restarted.wait()
+
     async def _recover(self) -> None:
         """Ask the connected peers for this validator's earlier votes, until the engine has finished recovering them.
 
@@ -144,7 +160,7 @@ class VoteReportExchange:
         deadline_ms: int | None = None
         peers_asked = is_waived = False
         logged_blocker: str | None = None
-        while self.engine.recovery_state is not RecoveryState.DONE:
+        while self.engine.recovery_state is not RecoveryState.DONE and not self._restarted.is_set():
             self._wake.clear()
             pending = [peer_id for peer_id in self.network.connected() if self._is_pending(peer_id)]
             for peer_id in pending:

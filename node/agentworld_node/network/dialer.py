@@ -30,7 +30,7 @@ _RESOLVE_TIMEOUT_SECONDS = 5.0
 CONNECT_TIMEOUT_SECONDS = 8.0
 """The time for an address to accept a TCP connection, after which the next address is tried."""
 SETUP_TIMEOUT_SECONDS = 30.0
-"""The time for the handshakes on a connection. They take up to six round trips, and a round trip can take 3 s."""
+"""The time for the handshakes on a connection. They take up to seven round trips, and a round trip can take 3 s."""
 _DIAL_TIMEOUT_SECONDS = CONNECT_TIMEOUT_SECONDS + SETUP_TIMEOUT_SECONDS
 _MAX_IPS_PER_HOST = 4
 # Two connections in opposite directions that open within this time count as a simultaneous dial.

@@ -49,10 +49,13 @@ class Kind(enum.IntEnum):
     NEIGHBORS = 10
     PROOFS = 11
     REFUSED = 12
+    CLAIM = 13
+    OBJECTION = 14
+    ALL_CLEAR = 15
 
 
 _KINDS_BY_NUMBER = {kind.value: kind for kind in Kind}  # much faster than calling Kind
-_KINDS_WITH_BODY = frozenset(Kind) - {Kind.CANCEL, Kind.PING, Kind.PONG, Kind.REFUSED}
+_KINDS_WITH_BODY = frozenset(Kind) - {Kind.CANCEL, Kind.PING, Kind.PONG, Kind.REFUSED, Kind.ALL_CLEAR}
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,6 +28,9 @@ from agentworld_core.signing import Ed25519Signer, verify_bytes
 ALPN = "agentworld/1"
 ALPN_WITH_ADMISSION = "agentworld/2"
 """Adds the frames PROOFS and REFUSED, on which a node that supports only ``ALPN`` would close the stream."""
+ALPN_WITH_INSTANCES = "agentworld/3"
+"""Adds the frames CLAIM, OBJECTION and ALL_CLEAR."""
+PROTOCOLS = (ALPN_WITH_INSTANCES, ALPN_WITH_ADMISSION, ALPN)
 TLS_FIRST_BYTE = b"\x16"
 """The first byte of every TLS connection. A libp2p connection starts with a different one."""
 _LISTENER_DOMAIN = b"agentworld-tls-answers:"
@@ -43,15 +46,19 @@ class Handshake:
     """One side of the handshake, as a state machine without I/O: it consumes received bytes and returns bytes to send.
 
     ``certificate`` is the listener's TLS certificate in DER. The dialer sets ``expected_peer_id`` to the id that it
-    dialed, or to an empty string to accept any peer. The listener sets it to None.
+    dialed, or to an empty string to accept any peer. The listener sets it to None. With ``allows_own_key``, the peer
+    may have this node's identity, as its copy does.
     """
 
-    def __init__(self, identity: Ed25519Signer, *, certificate: bytes, expected_peer_id: str | None):
+    def __init__(
+        self, identity: Ed25519Signer, *, certificate: bytes, expected_peer_id: str | None, allows_own_key: bool = False
+    ):
         self.peer_id = ""
         """The id of the other side, or empty until it is authenticated."""
         self.unconsumed = b""
         """Received bytes that have not been consumed. After the handshake, these are the start of the first frames."""
         self._identity = identity
+        self._allows_own_key = allows_own_key
         self._expected_peer_id = expected_peer_id
         self._nonce = secrets.token_bytes(_NONCE_BYTES)
         self._transcript = hashlib.sha256(certificate).digest()
@@ -109,7 +116,7 @@ class Handshake:
         self._transcript += key
         if not verify_bytes(key, signature, domain + self._transcript):
             raise HandshakeError("the peer's signature is not valid for this connection")
-        if key == self._identity.public_key:
+        if key == self._identity.public_key and not self._allows_own_key:
             raise HandshakeError("the peer is this node itself")
         if self._expected_peer_id and peer_id_of(key) != self._expected_peer_id:
             raise HandshakeError(f"the peer is {peer_id_of(key)}, but {self._expected_peer_id} was expected")
@@ -144,5 +151,5 @@ def create_server_context() -> tuple[ssl.SSLContext, bytes]:
 def _base_context(side: int) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.set_alpn_protocols([ALPN_WITH_ADMISSION, ALPN])
+    context.set_alpn_protocols(PROTOCOLS)
     return context

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Protocol
 
+from agentworld_core.instances import Claim
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.dialer import Dial, Dialer
 from agentworld_node.network.envelopes import EnvelopeCodec
@@ -36,6 +37,19 @@ class Host(Network, Protocol):
         That is the case if its address is unknown, or is neither loopback nor link-local. If there is no such peer, a
         local address means the same to all peers, so it is safe to dial.
         """
+
+    @property
+    def claim(self) -> Claim:
+        """This node's statement about its instance. Any thread may read it."""
+
+    async def may_dial_libp2p(self, ip: str, port: int, *, peer_id: str, host_name: str) -> bool:
+        """Return whether the node at an address has no instance, or one that is already accepted over TLS.
+
+        Raise OSError if the address is unreachable.
+        """
+
+    def admits_libp2p(self, peer_id: str) -> bool:
+        """Return whether a peer is admitted, and this node is not isolated. Any thread may call this."""
 
     def admits(self, peer_id: str) -> bool:
         """Return whether a peer is admitted, by its id or by the proofs on its TLS stream. Any thread may call this."""

@@ -37,7 +37,7 @@ class PeerUnavailable(NotAvailable):
 
 
 class PeerRefused(AgentWorldError):
-    """A node with a closed peer network does not admit the other end of a connection."""
+    """A node does not admit the other end of a connection, because of its closed peer network or its instance."""
 
     code = "peer_refused"
     wire = "ERR_UNAUTHORIZED"
@@ -63,6 +63,14 @@ def peer_not_admitted_error(own_id: str, *, peer_id: str) -> PeerRefused:
         "this node does not admit the peer at a listed address, because its own peer network is closed",
         remedy=f"add peer id {peer_id} to spec.network.allowedPeers of this World",
         refusing_id=own_id,
+    )
+
+
+def other_instance_error(peer_id: str) -> PeerRefused:
+    """Return the error of a dial that either side has refused because of the other's instance."""
+    return PeerRefused(
+        f"peer {peer_id} takes part in another copy of this world or party",
+        remedy="stop the copy that is not wanted; an observer that has followed it needs an empty data directory",
     )
 
 

@@ -14,6 +14,9 @@ In a closed network, a stream carries only the peers' proofs until each side has
 dialer that it is refused, so that the dialer can name the remedy. libp2p has no proofs: a peer that is not admitted by
 its id may use libp2p only while it has a TLS stream.
 
+After the admission, both sides state their instance, and ``instance_guard`` may hold or refuse the stream. libp2p has
+no such statement, so a node asks an address for its instance over TLS before it dials that address with libp2p.
+
 A peer that sends a malformed frame is disconnected, but may dial again. A message with an invalid signature is dropped
 and counted, and the peer that relayed it stays connected.
 """
@@ -23,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Hashable, Mapping, Sequence
@@ -33,6 +37,7 @@ from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TooLarge
 from agentworld_core.ids import check_peer_id, peer_id_of
+from agentworld_core.instances import NONCE_BYTES, Claim, encode_claim, parse_claim
 from agentworld_core.peer_admission import PeerAdmission
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
@@ -52,7 +57,8 @@ from agentworld_node.network.gate import Gate, parse_proofs
 from agentworld_node.network.handlers import Counters, Inbox, Server
 from agentworld_node.network.handshake import (
     ALPN,
-    ALPN_WITH_ADMISSION,
+    ALPN_WITH_INSTANCES,
+    PROTOCOLS,
     TLS_FIRST_BYTE,
     Handshake,
     HandshakeError,
@@ -68,6 +74,7 @@ from agentworld_node.network.interface import (
     RequestHandler,
     hosts_to_listen_on,
     listens_on_all,
+    other_instance_error,
     peer_not_admitted_error,
     refused_by_peers_error,
 )
@@ -77,6 +84,7 @@ from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_AFTER_SE
 from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
+    from agentworld_node.network.instance_guard import InstanceGuard
     from agentworld_node.network.libp2p import Libp2pAdapter
 
 logger = logging.getLogger(__name__)
@@ -87,6 +95,9 @@ _MAX_HANDSHAKES = 256
 _MAX_HANDSHAKES_PER_HOST = 32  # keeps one host that opens idle connections from locking out all others
 _MAX_NAME_LIST_BYTES = 16 * 1024
 _MAX_NEIGHBORS = 250
+# A stream stays open for this long after an objection, because closing it could discard the objections of both sides.
+_LINGER_SECONDS = 1.0
+_SETUP_KINDS = frozenset((Kind.REFUSED, Kind.OBJECTION, Kind.ALL_CLEAR))
 
 
 @dataclass(frozen=True)
@@ -126,6 +137,12 @@ class TlsStream(Stream):
         """The reason why an outbound stream was closed during its setup, if either side refused the other."""
         self.setup_done = asyncio.Event()
         """Set once the stream has either become usable or been closed."""
+        self.claim = Claim()
+        """The peer's statement about its instance."""
+        self.nonce, self.peer_nonce = secrets.token_bytes(NONCE_BYTES), b""
+        self._sent_claim: Claim | None = None
+        self._supports_claims = self._has_topics = self._is_vetted = False
+        self._vetting: asyncio.Task[None] | None = None
         self._network = network
         self._expected_peer_id = expected_peer_id
         self._setup_bytes = 0
@@ -139,17 +156,22 @@ class TlsStream(Stream):
         super().connection_made(transport)
         ssl_object, address = transport.get_extra_info("ssl_object"), transport.get_extra_info("peername")
         protocol = None if self._transport is None else ssl_object.selected_alpn_protocol()
-        if self._transport is None or address is None or protocol not in (ALPN, ALPN_WITH_ADMISSION):
+        if self._transport is None or address is None or protocol not in PROTOCOLS:
             self.close()
             return
-        self._supports_admission = protocol == ALPN_WITH_ADMISSION
+        self._supports_admission, self._supports_claims = protocol != ALPN, protocol == ALPN_WITH_INSTANCES
         if self._supports_admission:
             self.accepted_kinds = (Kind.TOPICS, Kind.PROOFS, *([Kind.REFUSED] if self.is_outbound else []))
+        if self._supports_claims:
+            self.accepted_kinds = (*self.accepted_kinds, Kind.CLAIM, Kind.OBJECTION, Kind.ALL_CLEAR)
         self.host = address[0]
         self._socket = PacedSocket(transport.get_extra_info("socket"), on_writable=self.flush)
         certificate = ssl_object.getpeercert(binary_form=True) if self.is_outbound else self._network.certificate
         self._handshake = Handshake(
-            self._network.identity, certificate=certificate, expected_peer_id=self._expected_peer_id
+            self._network.identity,
+            certificate=certificate,
+            expected_peer_id=self._expected_peer_id,
+            allows_own_key=self._supports_claims and bool(self._network.claim.party),
         )
         self._transport.write(self._handshake.begin())
 
@@ -183,8 +205,11 @@ class TlsStream(Stream):
     def handle_message(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
             self.topics = parse_name_list(message.body)
+            self._has_topics = True
             if not self.setup_done.is_set():
-                self._complete_setup()
+                self._advance_setup()
+        elif message.kind in (Kind.CLAIM, Kind.OBJECTION, Kind.ALL_CLEAR):
+            self._handle_instance_message(message)
         elif message.kind is Kind.PROOFS:
             self.proofs = parse_proofs(message.body)
             if self._awaits_proofs:
@@ -237,22 +262,106 @@ class TlsStream(Stream):
             self.flush()  # the proofs must arrive before the topics, and a shorter message would overtake them
 
     def _request_setup(self) -> None:
-        """Send the dialer's topics if it admits the listener. The topics name the world, so a stranger gets none."""
-        if self.is_admitted():
-            self.send_names(Kind.TOPICS, self._network.inbox.topics())
+        """Begin the dialer's setup if it admits the listener. A stranger learns neither the party nor the world."""
+        if self._supports_claims and self.is_admitted():
+            self.send_claim()
         else:
+            self._advance_setup()
+
+    @property
+    def has_claimed(self) -> bool:
+        """Whether the peer has sent a claim. Releases before 0.5.0 send none."""
+        return bool(self.peer_nonce)
+
+    @property
+    def is_loop(self) -> bool:
+        """Whether this node has dialed itself."""
+        return self.peer_id == self._network.peer_id and self.claim.id == self._network.claim.id
+
+    def send_claim(self) -> None:
+        """Send the peer this node's claim if it has changed, unless the peer does not support claims."""
+        claim = self._network.claim
+        if self._supports_claims and (self.is_outbound or self.has_claimed) and claim != self._sent_claim:
+            self._sent_claim = claim
+            self.send_names(Kind.CLAIM, [encode_claim(claim, self.nonce).decode()])
+            self.flush()  # a shorter message would overtake it
+
+    def send_all_clear(self) -> None:
+        """Tell the peer that this node has found no other instance of the peer's party."""
+        self._send(Message(Kind.ALL_CLEAR, 0))
+        self.flush()
+
+    def _handle_instance_message(self, message: Message) -> None:
+        guard = self._network.guard
+        if message.kind is Kind.CLAIM:
+            self._receive_claim(message.body)
+        elif not self.has_claimed:
+            raise FrameError(f"unexpected {message.kind.name} message")
+        elif message.kind is Kind.OBJECTION:
+            if guard is not None:
+                guard.note_objection(self, message.body)
+            self._close_after_objection()
+        elif guard is not None:
+            guard.note_all_clear(self)
+
+    def _receive_claim(self, body: bytes) -> None:
+        previous, guard = self.claim, self._network.guard
+        try:
+            self.claim, self.peer_nonce = parse_claim(body)
+        except InvalidField as error:
+            raise FrameError(str(error)) from None
+        if not self.setup_done.is_set():
+            self._advance_setup()
+        elif guard is not None and self.claim != previous:
+            if guard.accepts(self):
+                guard.note_accepted(self)
+            else:
+                self._network.disconnect(self)
+
+    def _advance_setup(self) -> None:
+        """Take the next step of the setup: admit the peer, have its instance vetted, and wait for its topics."""
+        guard = self._network.guard
+        if self.refusal is not None:
+            return
+        if not self.is_admitted():
             self._refuse()
+            return
+        self.send_claim()
+        if guard is not None and not guard.accepts(self):
+            if self._is_vetted:
+                self.close()  # another instance has connected meanwhile; the next dial probes it
+            elif self._vetting is None:
+                self._vetting = start_background_task(self._vet(guard), name="vet-instance")
+            return
+        if self._vetting is not None:
+            self._vetting.cancel()
+        if self.is_outbound and not self._is_vetted:
+            self.send_names(Kind.TOPICS, self._network.inbox.topics())
+        self._is_vetted = True
+        if self._has_topics:
+            self._complete_setup()
+
+    async def _vet(self, guard: InstanceGuard) -> None:
+        sign_of_life = await guard.vet(self)
+        if sign_of_life is None:
+            self._advance_setup()
+            return
+        if self.has_claimed:
+            self._send(Message(Kind.OBJECTION, 0, sign_of_life))
+        self._close_after_objection()
+
+    def _close_after_objection(self) -> None:
+        if self.refusal is None:
+            self.refusal = other_instance_error(self.peer_id)
+            asyncio.get_running_loop().call_later(_LINGER_SECONDS, self.close)
 
     def _complete_setup(self) -> None:
-        """Register the stream if its peer is admitted. Only then does the stream accept requests and gossip."""
-        if self.is_admitted():
-            self.setup_done.set()
-            self.accepted_kinds = frozenset(Kind) - {Kind.REFUSED}
-            self._network.stream_opened(self)
-            # Pace only from now on. If a frame of the setup had to wait, later frames could overtake it.
-            self._is_paced = True
-        else:
-            self._refuse()
+        """Register the stream. Only from now on does it accept requests and gossip."""
+        self.setup_done.set()
+        self.accepted_kinds = frozenset(Kind) - _SETUP_KINDS
+        self._network.stream_opened(self)
+        # Pace only from now on. If a frame of the setup had to wait, later frames could overtake it.
+        self._is_paced = True
 
     def _refuse(self) -> None:
         """End the setup with a peer that is not admitted, and tell a dialer the reason if it can understand it."""
@@ -274,12 +383,24 @@ class TlsStream(Stream):
             self.abort("the peer is not reading from the stream")
 
     def close(self) -> None:
+        if self._vetting is not None:
+            self._vetting.cancel()
         paced, self._socket = self._socket, None
         if paced is not None:
             paced.close()
         super().close()
         self.setup_done.set()
         self._network.stream_closed(self)
+
+
+class _ClaimQuery(TlsStream):
+    """An outbound stream that closes as soon as it knows the listener's claim."""
+
+    is_answered = False
+
+    def _advance_setup(self) -> None:
+        self.is_answered = self.has_claimed or not self._supports_claims
+        self.close()
 
 
 @functools.lru_cache(maxsize=256)
@@ -315,6 +436,7 @@ class TlsNetwork:
         self.envelopes = EnvelopeCodec(self.identity, payload_bytes=self.limits.publish_bytes)
         self.streams: dict[str, TlsStream] = {}
         self.libp2p: Libp2pAdapter | None = None
+        self.guard: InstanceGuard | None = None
         self.known_peers: frozenset[str] = frozenset()
         self.discovery = Lookup(self, lambda: self.libp2p)
         self._context, self.certificate = create_server_context()
@@ -539,12 +661,51 @@ class TlsNetwork:
         hosts = [stream.host for stream in self.streams.values()] + (self.libp2p.hosts() if self.libp2p else [])
         return not all(host and is_local(host) for host in hosts)
 
+    @property
+    def claim(self) -> Claim:
+        return Claim() if self.guard is None else self.guard.claim
+
+    def claim_changed(self) -> None:
+        """Tell the peers this node's new claim, and close the libp2p connections if it has become isolated."""
+        for stream in [*self.streams.values()]:
+            stream.send_claim()
+        if self.libp2p is not None and self.claim.is_isolated:
+            for peer_id in [*self.libp2p.hosts_by_peer]:
+                self.libp2p.disconnect(peer_id)
+        self._update_dialers()
+
+    def disconnect(self, stream: TlsStream) -> None:
+        """Close a stream because of its peer's instance, together with the libp2p connection of that peer."""
+        if self.libp2p is not None and not stream.is_closed:
+            self.libp2p.disconnect(stream.peer_id)
+        stream.abort("the peer belongs to another instance")
+
+    async def may_dial_libp2p(self, ip: str, port: int, *, peer_id: str, host_name: str) -> bool:
+        if self.guard is None:
+            return True
+        query, connection = _ClaimQuery(self, expected_peer_id=peer_id), await _connect(ip, port)
+        try:
+            async with asyncio.timeout(_HANDSHAKE_TIMEOUT_SECONDS / 2):
+                await _set_up_outbound(query, connection, host_name)
+        except (AgentWorldError, OSError) as error:
+            logger.debug("the query for the instance at %s has ended: %r", host_port(ip, port), error)
+        if not query.host:  # the address does not speak TLS
+            self.guard.note_libp2p_peer(peer_id)
+            return not self.claim.is_isolated
+        stream = self.streams.get(query.peer_id)
+        is_accepted = not query.claim.id or (stream is not None and stream.claim == query.claim)
+        return query.is_answered and is_accepted and not self.claim.is_isolated and self.guard.accepts(query)
+
+    def admits_libp2p(self, peer_id: str) -> bool:
+        return self.admits(peer_id) and not self.claim.is_isolated
+
     def admits(self, peer_id: str) -> bool:
         stream = self.streams.get(peer_id)
         return self.gate.admission.admits(peer_id, () if stream is None else stream.proofs)
 
     def record_refusal(self, peer_id: str, host: str) -> None:
-        self.gate.record_refusal(peer_id, host, now=time.monotonic())
+        if not self.claim.is_isolated:  # such a node refuses all libp2p peers, for another reason than the log states
+            self.gate.record_refusal(peer_id, host, now=time.monotonic())
 
     def disconnect_unless_admitted(self, peer_id: str) -> None:
         """Close the connections with a peer that is no longer admitted. It learns the reason when it dials again."""
@@ -584,7 +745,7 @@ class TlsNetwork:
                 for peer in self._peers
                 if peer.peer_id not in self._banned and (not peer.peer_id or self.gate.admission.admits(peer.peer_id))
             ]
-            self._dialer.set_peers(peers)
+            self._dialer.set_peers([*peers, *(self.guard.own_addresses() if self.guard else ())])
             if self.libp2p is not None:
                 self.libp2p.dialer.set_peers(peers)
         self._announce_neighbors()
@@ -677,6 +838,10 @@ class TlsNetwork:
             self.counts.add("connections_closed")
             existing.abort("the peer has opened a newer stream")
         self.connection_changed(peer_id, self._dialer)
+        if self.guard is not None:
+            if existing is not None:
+                self.guard.note_closed(existing)
+            self.guard.note_accepted(stream)
 
     def stream_closed(self, stream: TlsStream) -> None:
         """Unregister a closed stream, unless it was never registered or has already been replaced."""
@@ -686,16 +851,13 @@ class TlsNetwork:
             if self.libp2p is not None and not self.admits(stream.peer_id):
                 self.libp2p.disconnect(stream.peer_id)
             self.connection_changed(stream.peer_id, self._dialer)
+            if self.guard is not None:
+                self.guard.note_closed(stream)
 
     async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
         """Open a TLS stream to an address and return the authenticated peer id."""
-        stream, loop = TlsStream(self, expected_peer_id=peer_id), asyncio.get_running_loop()
-        connection = await _connect(ip, port)
-        # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
-        await _await_setup(
-            stream,
-            loop.create_connection(lambda: stream, sock=connection, ssl=client_context(), server_hostname=host_name),
-        )
+        stream = TlsStream(self, expected_peer_id=peer_id)
+        await _set_up_outbound(stream, await _connect(ip, port), host_name)
         return stream.peer_id
 
     async def _accept_forever(self, listener: socket.socket) -> None:
@@ -750,6 +912,14 @@ async def _connect(ip: str, port: int) -> socket.socket:
     return connection
 
 
+async def _set_up_outbound(stream: TlsStream, connection: socket.socket, host_name: str) -> None:
+    # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
+    loop = asyncio.get_running_loop()
+    await _await_setup(
+        stream, loop.create_connection(lambda: stream, sock=connection, ssl=client_context(), server_hostname=host_name)
+    )
+
+
 async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> None:
     """Wait for the TLS connection and the stream's setup. Raise OSError, PeerRefused or PeerUnavailable if not."""
     try:
@@ -758,7 +928,7 @@ async def _await_setup(stream: TlsStream, tls_connection: Awaitable[object]) -> 
     except BaseException:
         stream.close()
         raise
-    if stream.refusal is not None:
+    if stream.refusal is not None and not stream.is_loop:
         raise stream.refusal
     if stream.is_closed:
         raise PeerUnavailable(

@@ -21,6 +21,7 @@ _BLOCKING_REASONS = (
     reasons.INVALID_KEY,
     reasons.INVALID_GENESIS,
     reasons.GENESIS_MISMATCH,
+    reasons.DUPLICATE_PARTY,
     reasons.FORMER_WORLD,
     reasons.FOREIGN_OBJECT,
     reasons.AGENT_KEYS_MISSING,

@@ -168,7 +168,9 @@ class Libp2pAdapter:
     async def get(self, key: str) -> Sequence[bytes]:
         return await self._run_in_session(lambda session: session.kademlia.get(key), [], _DISCOVERY_TIMEOUT_SECONDS)
 
-    async def _dial(self, ip: str, port: int, peer_id: str, _host_name: str) -> str:
+    async def _dial(self, ip: str, port: int, peer_id: str, host_name: str) -> str:
+        if not await self.network.may_dial_libp2p(ip, port, peer_id=peer_id, host_name=host_name):
+            raise PeerUnavailable("the peer's instance has not been accepted")
         remote_id = await self._run_in_session(
             lambda session: session.dial(ip, port, peer_id), "", SETUP_TIMEOUT_SECONDS
         )
@@ -290,7 +292,8 @@ class Libp2pAdapter:
 class Session:
     """One run of the libp2p host in the trio thread, from its start until it stops or crashes.
 
-    For thread safety, it reads only attributes of the network that are never mutated in place, and calls ``admits``.
+    For thread safety, it reads only attributes of the network that are never mutated in place, and calls
+    ``admits_libp2p``.
     """
 
     def __init__(self, adapter: Libp2pAdapter):
@@ -306,7 +309,7 @@ class Session:
             network.identity.seed,
             counters=bridge,
             changed=self._connection_changed,
-            admits=network.admits,
+            admits=network.admits_libp2p,
             on_refused=functools.partial(bridge.to_asyncio, network.record_refusal),
         )
         announced = [tcp_multiaddr(*split_address(address)) for address in network.addresses()]
@@ -316,7 +319,10 @@ class Session:
             negotiate_timeout=int(SETUP_TIMEOUT_SECONDS),
             disable_identify_address_discovery=True,
         )
-        self.kademlia = Kademlia(self._host, self._swarm, adapter.validators)
+        # The nodes of a copy may announce the original's addresses, and Kademlia cannot ask for an instance.
+        self.kademlia = Kademlia(
+            self._host, self._swarm, adapter.validators, may_dial=lambda: not network.claim.is_restored
+        )
         self._router = BoundedGossipSub(counters=bridge)
         self._pubsub = GuardedPubsub(
             self._host,

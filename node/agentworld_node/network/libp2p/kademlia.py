@@ -52,11 +52,18 @@ T = TypeVar("T")
 class Kademlia:
     """The DHT operations of one libp2p host. This runs in the trio thread."""
 
-    def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm, validators: Mapping[str, ValueValidator]):
+    def __init__(
+        self,
+        host: BasicHost,
+        swarm: SingleConnectionSwarm,
+        validators: Mapping[str, ValueValidator],
+        *,
+        may_dial: Callable[[], bool] = lambda: True,
+    ):
         self._validator = _VersionValidator(validators)
         validator = NamespacedValidator({"aw": self._validator}, strict_validation=True)
         self._dht = KadDHT(
-            cast("IHost", _DialingHost(host, swarm)),
+            cast("IHost", _DialingHost(host, swarm, may_dial=may_dial)),
             DHTMode.SERVER,
             validator=validator,
             validator_changed=True,
@@ -190,7 +197,8 @@ class _VersionValidator(Validator):
 class _DialingHost:
     """Wraps the libp2p host so that Kademlia, unlike other protocols, can open streams to unconnected peers."""
 
-    def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm):
+    def __init__(self, host: BasicHost, swarm: SingleConnectionSwarm, *, may_dial: Callable[[], bool] = lambda: True):
+        self._may_dial = may_dial
         self._host = host
         self._swarm = swarm
         self._dialed_peers: set[ID] = set()
@@ -205,7 +213,7 @@ class _DialingHost:
         return await self._host.new_stream(peer_id, protocols)
 
     async def _dial(self, peer_id: ID) -> None:
-        if not self._swarm.admits(str(peer_id)):
+        if not self._may_dial() or not self._swarm.admits(str(peer_id)):
             raise SwarmException(f"peer {peer_id} is not admitted")
         self._dialed_peers = {peer for peer in self._dialed_peers if self._swarm.get_connections(peer)}
         if len(self._dialed_peers) >= _MAX_EXTRA_CONNECTIONS:

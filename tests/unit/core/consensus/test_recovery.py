@@ -78,6 +78,25 @@ def test_reported_vote_newer_than_the_record_requires_reports_from_all_members()
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
+def test_running_validator_does_not_contradict_a_copy_that_has_voted_in_its_absence() -> None:
+    bench = start(INTACT)
+    deliver_reports(bench, "bcd")
+    bench.engine.restart_recovery()
+    bench.propose(proposal("b", R(1, 0), height=HEIGHT))
+    bench.give(PeersAsked())
+    deliver_reports(bench, "bcd", vote("a", R(1, 0), PREVOTE, None, height=HEIGHT))
+    assert (bench.engine.recovery_state, signed_values(bench)) == (RecoveryState.STANDBY, [])
+
+
+def test_repeated_recovery_needs_only_a_quorum_if_it_finds_nothing_new() -> None:
+    bench, lost = start(EMPTY), vote("a", R(1, 0), PREVOTE, None, height=HEIGHT - 1)
+    deliver_reports(bench, "bcd", lost)
+    bench.engine.restart_recovery()
+    bench.give(PeersAsked())
+    deliver_reports(bench, "bc", lost)
+    assert bench.engine.recovery_state is RecoveryState.DONE
+
+
 def test_report_from_a_peer_that_is_ahead_is_valid_only_from_its_height() -> None:
     bench = start(INTACT)
     deliver_reports(bench, "bcd", height=HEIGHT + 1)
