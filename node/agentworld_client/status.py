@@ -448,6 +448,8 @@ class NodeStatus:
     bucket_complete: bool = _json_field(_flag, "storage.bucket_complete")
     """Whether the bucket has all the data that the node has, except for the blocks within the recovery point."""
     bucket_problem: str = _json_field(_sentence, "storage.bucket_problem")
+    bucket_damaged: bool = _json_field(_flag, "storage.bucket_damaged")
+    """Whether the node has found damage in the bucket that it could not repair. ``bucket_problem`` describes it."""
     bucket_keys: bool = _json_field(_flag, "storage.bucket_keys")
     """Whether the bucket also has an encrypted key backup."""
     bucket_complete_ms: int = _json_field(_number, "storage.bucket_complete_ms")
@@ -574,9 +576,11 @@ def storage_of(
     statuses = {name: status for name, status in members.items() if status is not None}
     holders = [name for name, status in statuses.items() if status.is_holder]
     late_reason = _late_backup_reason(statuses.values())
-    bucket_complete = not late_reason and any(statuses[name].bucket_complete for name in holders)
+    # Each node reads other parts of the bucket, so one node that has found damage overrules the others.
+    damaged = [status for status in statuses.values() if status.bucket_damaged]
+    bucket_complete = not (late_reason or damaged) and any(statuses[name].bucket_complete for name in holders)
     lacks_keys = bucket_complete and not has_own_keys and not any(statuses[name].bucket_keys for name in holders)
-    problems = [status.bucket_problem for status in statuses.values() if status.bucket_problem]
+    problems = [status.bucket_problem for status in damaged or statuses.values() if status.bucket_problem]
     if late_reason:
         problems.append(late_reason)
     if lacks_keys:
@@ -593,7 +597,12 @@ def storage_of(
         bucket_problem=problems[0] if problems else "",
         # Without the keys, the world cannot be restored from the bucket, however recent its blocks are.
         bucket_complete_ms=max(
-            (status.bucket_complete_ms for status in statuses.values() if has_own_keys or status.bucket_keys), default=0
+            (
+                status.bucket_complete_ms
+                for status in damaged or statuses.values()
+                if has_own_keys or status.bucket_keys
+            ),
+            default=0,
         ),
         bucket_height=max((status.bucket_height for status in statuses.values()), default=0),
         recovery_point_ms=max((status.recovery_point_ms for status in statuses.values()), default=0),

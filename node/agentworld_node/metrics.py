@@ -189,6 +189,10 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "Age of the last complete backup in the bucket, in seconds, or 0 if no bucket is configured",
     ),
+    "agentworld_bucket_damaged": (
+        "gauge",
+        "1 if this node has found damage in the bucket that it could not repair, otherwise 0",
+    ),
     "agentworld_bucket_height": (
         "gauge",
         "Height up to which all blocks are in the bucket, or 0 if no bucket is configured",

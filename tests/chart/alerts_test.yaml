@@ -86,6 +86,18 @@ tests:
                 Run `kubectl describe aw w -n a`. The Moving condition explains why the validators are waiting, and how
                 to fix it. No committed action is lost.
 
+  - name: one node that has found damage in the bucket raises the alert for its world
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_bucket_damaged{namespace="a",agentworld_dev_world="x",pod="x-0"}', values: 1x10}
+      - {series: 'agentworld_bucket_damaged{namespace="a",agentworld_dev_world="x",pod="x-1"}', values: 0x10}
+      - {series: 'agentworld_bucket_damaged{namespace="a",agentworld_dev_world="y",pod="y-0"}', values: 0x10}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: []}
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="BackupDamaged", agentworld_dev_world="x"}', value: 1}]
+
   - name: one node that has suspended pruning raises the alert for its world
     interval: 1m
     input_series:

@@ -450,6 +450,19 @@ groups:
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Bucket Problem
             field under Storage explains why the nodes cannot write to the bucket, and how to fix it.
 
+      - alert: BackupDamaged
+        # One node is enough, because each node reads other parts of the bucket.
+        expr: max by (namespace, agentworld_dev_world) (agentworld_bucket_damaged) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The backup of World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} has a missing or corrupt
+            object that a node could not repair.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The Bucket Problem
+            field under Storage names the object and the remedy.
+
       - alert: PruningSuspended
         # One node is enough, because only the node that was asked for a damaged block detects the damage.
         expr: max by (namespace, agentworld_dev_world) (agentworld_pruning_suspended) == 1

@@ -57,6 +57,8 @@ class FaultFinder:
     voters: Callable[[], Sequence[str]]
     """Returns the ids of the validators that are currently able to vote."""
     access_file: AccessFile | None = None
+    backup_damage: Callable[[], str] = str
+    """Returns the damage that this node has found in the bucket. Other nodes may not have read the same objects."""
     _at_risk_since: float | None = None
     _comparison_wait: tuple[int, float] = (0, 0)
     """The state for detecting that the periodic comparison of the validators' revoked keys is overdue.
@@ -78,6 +80,8 @@ class FaultFinder:
         if problem := self.ledger.write_problem:
             code = {STORAGE_FULL: "disk_full", STORAGE_LOCKED: "storage_locked"}[problem.state]
             findings.append(self._ongoing_finding(self.node_id, code, CRITICAL, str(problem)))
+        if damage := self.backup_damage():
+            findings.append(self._ongoing_finding(self.node_id, "backup_damaged", CRITICAL, damage))
         self.revocation_comparer.has_open_alert = any(
             code.startswith(_COMPARISON_CODE_PREFIX) for _, code in open_alerts
         )

@@ -118,7 +118,9 @@ class StatusReporter:
             bucket_problem=node.bucket.ownership.problem
             or node.bucket.pruning_problem
             or node.bucket.problem
+            or node.bucket.damage
             or restore_problem,
+            bucket_damaged=bool(node.bucket.damage),
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
@@ -328,6 +330,7 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_storage_locked", lambda: int(_storage_state(node) == "locked"))
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
+    gauge("agentworld_bucket_damaged", lambda: int(bool(node.bucket.damage)))
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
     gauge("agentworld_bucket_lag_seconds", lambda: node.bucket.lag_seconds)
     gauge("agentworld_bucket_recovery_point_seconds", lambda: _recovery_point_ms(node) / 1000)

@@ -19,8 +19,6 @@ MAX_CONCURRENT_UPLOADS = 4
 # A block has about six blobs, and each takes two round trips. With few at a time, a distant bucket would fall behind.
 MAX_CONCURRENT_SMALL_UPLOADS = 64
 SMALL_BLOB_BYTES = 32 * 1024
-# The full scan uploads at most this many blobs before it yields to new blocks.
-SCAN_BATCH_SIZE = 64
 
 
 def list_blobs_to_upload(ledger: Ledger, first: int, last: int) -> list[str]:
@@ -36,28 +34,25 @@ def list_blobs_to_upload(ledger: Ledger, first: int, last: int) -> list[str]:
 
 
 async def scan_missing_blobs(ledger: Ledger, store: ObjectStore) -> AsyncIterator[list[str]]:
-    """Yield the ids of this node's blobs that are missing from the bucket, in small batches.
+    """Yield the ids of this node's blobs that are missing from the bucket or have another size there.
 
-    The ids are compared in groups that share their first two hexadecimal digits. Each group yields at least one
-    batch, even an empty one, so that the caller can upload new blocks in between. The scan starts at a random
-    group, so that nodes that start together share the work.
+    The ids are compared in groups that share their first two hexadecimal digits. The scan starts at a random group,
+    so that nodes that start together share the work.
     """
     start_prefix = f"{random.randrange(256):02x}"  # noqa: S311 - not used for security
-    all_ids = itertools.chain(
-        (entry.blob_hash for entry in ledger.blobs() if entry.blob_hash >= start_prefix),
-        (entry.blob_hash for entry in ledger.blobs() if entry.blob_hash < start_prefix),
+    entries = itertools.chain(
+        (entry for entry in ledger.blobs() if entry.blob_hash >= start_prefix),
+        (entry for entry in ledger.blobs() if entry.blob_hash < start_prefix),
     )
-    groups = itertools.groupby(all_ids, key=lambda blob_id: blob_id[:2])
+    groups = itertools.groupby(entries, key=lambda entry: entry.blob_hash[:2])
 
-    def next_group() -> tuple[str, list[str]] | None:
-        return next(((prefix, list(blob_ids)) for prefix, blob_ids in groups), None)
+    def next_group() -> tuple[str, dict[str, int]] | None:
+        return next(((prefix, dict(group)) for prefix, group in groups), None)
 
     while (group := await asyncio.to_thread(next_group)) is not None:
-        prefix, blob_ids = group
-        remote_objects = await store.sizes(prefix)
-        missing_ids = [blob_id for blob_id in blob_ids if blob_name(blob_id) not in remote_objects]
-        for start in range(0, max(1, len(missing_ids)), SCAN_BATCH_SIZE):
-            yield missing_ids[start : start + SCAN_BATCH_SIZE]
+        prefix, sizes = group
+        remote_sizes = await store.sizes(prefix)
+        yield [blob_id for blob_id, size in sizes.items() if remote_sizes.get(blob_name(blob_id)) != size]
 
 
 async def upload_blobs(ledger: Ledger, blob_ids: Sequence[str], put: Callable[[str, bytes], Awaitable[None]]) -> None:

@@ -12,11 +12,15 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import dataclasses
+import math
 import random
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 
 from agentworld_client.bucket.layout import (
+    DAMAGED_OBJECT_REMEDY,
     PAGE_ROWS,
     ROW_BYTES,
     Row,
@@ -31,11 +35,12 @@ from agentworld_client.bucket.object_store import ObjectStore, OverwriteRefused
 from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import NotAvailable
+from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup.blob_upload import list_blobs_to_upload, scan_missing_blobs, upload_blobs
 from agentworld_node.backup.schedule import Turn
 from agentworld_node.backup.segment_writer import writes_segments
+from agentworld_node.backup.verified_pages import VerifiedPages
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
@@ -125,11 +130,13 @@ class BucketIndex:
         await upload_blobs(self.ledger, blob_ids, self._put_blob)
         await self.append_through(last)
 
-    async def scan(self) -> AsyncIterator[None]:
-        """Upload all of this node's blobs that the bucket lacks, and yield between the steps."""
+    async def upload_missing_blobs(self) -> None:
+        """Upload all of this node's blobs that the listing of the bucket lacks."""
         async for missing_ids in scan_missing_blobs(self.ledger, self.store):
             await upload_blobs(self.ledger, missing_ids, self._put_blob)
-            yield
+
+    def note_intact_blobs(self, _blob_ids: Iterable[str], /) -> None:
+        """Rely on no other blobs than those that a scan has read back. Uploads for index pages always ask first."""
 
     async def _put_blob(self, blob_id: str, blob: bytes) -> None:
         await self.store.put_once(blob_name(blob_id), blob)
@@ -175,12 +182,13 @@ class BucketIndex:
     async def upload_documents(self) -> bool:
         """Upload the membership directories, key revocations and key backup that are not in the bucket yet.
 
-        Returns whether any of them is new since the last call.
+        Returns whether any of them is new since the last call. The scan checks the content of the others.
         """
         count = len(self._uploaded_documents)
-        for name, data in self._documents():
+        for name, content in self.documents():
             if name not in self._uploaded_documents:
-                await self.store.put_once(f"{self.ledger.genesis_hash}/{name}", data)
+                if not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
+                    await self.store.put_or_repair(path, content())
                 self._uploaded_documents.add(name)
         return len(self._uploaded_documents) > count
 
@@ -191,12 +199,32 @@ class BucketIndex:
         DivergentHistory if they name different blocks.
         """
         first, name = first_on_page(height), page_name(self.ledger.genesis_hash, height)
-        remote_rows = read_page(await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
+        data = await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES)
         local_rows = await asyncio.to_thread(self._local_rows, first, min(first + PAGE_ROWS - 1, newest))
-        for row_height, row in enumerate(remote_rows, first):
-            if row_height in local_rows and local_rows[row_height].block != row.block:
-                raise divergence_error(f"starting at height {row_height}")
-        return remote_rows, local_rows
+        rows = _intact_rows(data or b"", first, local_rows=local_rows)
+        if len(rows) * ROW_BYTES == len(data or b""):
+            return list(rows.values()), local_rows
+        return await self.repair_page(first), local_rows
+
+    async def repair_page(self, height: int, *, suspect: int = 0) -> list[Row]:
+        """Replace the damaged rows of an index page and the row of the height ``suspect``, and return all rows.
+
+        Raises InvalidField if neither this node nor the verified copy of the page has one of them.
+        """
+        first, name = first_on_page(height), page_name(self.ledger.genesis_hash, height)
+        verified = await VerifiedPages(ledger=self.ledger, store=self.store).rows(first)
+        local_rows = await asyncio.to_thread(self._local_rows, first, min(last_on_page(first), self.ledger.height))
+        data = await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES) or b""
+        stored = _intact_rows(data, first, local_rows=local_rows)
+        known = {**stored, **dict(enumerate(verified, first)), **local_rows}
+        known |= {row_height: row for row_height, row in stored.items() if row_height != suspect}
+        heights = range(first, max(first + math.ceil(len(data) / ROW_BYTES), first + len(verified), suspect + 1))
+        if any(row_height not in known for row_height in heights):
+            raise InvalidField("is not a valid block index", field=name, remedy=DAMAGED_OBJECT_REMEDY)
+        rows = [known[row_height] for row_height in heights]
+        if encode_page(rows) != data:
+            await self._write_page(first, rows)
+        return rows
 
     @property
     def has_keys(self) -> bool:
@@ -210,17 +238,35 @@ class BucketIndex:
         heights = range(max(first, self.ledger.first_height), last + 1)
         return {height: Row(*self.ledger.ids_at(height)) for height in heights}
 
-    def _documents(self) -> Iterator[tuple[str, bytes]]:
-        """Yield the object name and content of each membership directory, key revocation and key backup to upload.
+    def documents(self) -> Iterator[tuple[str, Callable[[], bytes]]]:
+        """Yield the object name of each membership directory, key revocation and key backup, and its encoder.
 
         A restore either cannot derive these documents from the blocks, or could find them only by reading all blocks.
         """
         for item in self.ledger.chain.carried[1:]:
-            yield f"directories/{item.directory.epoch:06d}", encode(item.directory)
+            yield f"directories/{item.directory.epoch:06d}", partial(encode, item.directory)
         for statement in self.ledger.revocations.statements:
-            yield f"revocations/{statement.key_id}", encode(statement)
+            yield f"revocations/{statement.key_id}", partial(encode, statement)
         if (sealed := self.settings.content.sealed).name:
-            yield _key_backup_name(sealed), base64.b64decode(sealed.data)
+            yield _key_backup_name(sealed), partial(base64.b64decode, sealed.data)
+
+
+def _intact_rows(data: bytes, first: int, *, local_rows: Mapping[int, Row]) -> dict[int, Row]:
+    """Return the rows of an index page by height, except for damaged ones. Raises DivergentHistory for other blocks."""
+    rows = dict[int, Row]()
+    for height, offset in enumerate(range(0, len(data), ROW_BYTES), first):
+        with contextlib.suppress(InvalidField):
+            (rows[height],) = read_page(data[offset : offset + ROW_BYTES], "")
+    shared = [(height, row, local_rows[height]) for height, row in rows.items() if height in local_rows]
+    # Blocks form a hash chain, and a certificate names its block. A difference before a match is thus only damage.
+    matches = (height for height, row, own in shared if row.block == own.block or row.certificate == own.certificate)
+    last_match = max(matches, default=0)
+    for height, row, own in shared:
+        if height > last_match:
+            raise divergence_error(f"starting at height {height}")
+        if row.block != own.block:
+            del rows[height]
+    return rows
 
 
 def _key_backup_name(sealed: SealedKeys) -> str:

@@ -15,7 +15,7 @@ and readers look past the last confirmation.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from agentworld_client.bucket.layout import (
     PAGE_ROWS,
@@ -32,7 +32,6 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_node.backup.index import READ_BACK_DELAY_SECONDS, BucketIndex, divergence_error
 from agentworld_node.backup.schedule import Turn
-from agentworld_node.backup.segment_scan import SegmentScan
 from agentworld_node.backup.segment_writer import SegmentWriter, find_gaps
 
 log = logging.getLogger(__name__)
@@ -212,7 +211,7 @@ class SegmentIndex(BucketIndex):
             if name.first > confirmed or not self._differs(confirmed, await reader.block_id_in(name, confirmed)):
                 raise divergence_error(f"in {name.relative_path}")
 
-    def scan(self) -> AsyncIterator[None]:
-        """Upload lost objects again, and yield between the steps."""
-        self._writer.forget_uploads()
-        return SegmentScan(self, self._writer).run()
+    def note_intact_blobs(self, blob_ids: Iterable[str], /) -> None:
+        """Rely on no other blobs than those that a scan has read back."""
+        if not self.needs_scan:
+            self._writer.forget_uploads(intact=blob_ids)

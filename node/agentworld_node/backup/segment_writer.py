@@ -25,10 +25,9 @@ from agentworld_client.bucket.layout import SegmentName, compressed_blob_name, f
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_core.bounded_dict import BoundedDict
-from agentworld_core.codec import decode, encode
+from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotFound
-from agentworld_core.hashing import content_id
 from agentworld_core.messages import WorldBlock
 from agentworld_core.world.state import read_rules
 from agentworld_node.backup.blob_upload import upload_blobs
@@ -89,9 +88,10 @@ class SegmentWriter:
         self._last_written = name.last
         return name
 
-    def forget_uploads(self) -> None:
-        """Ask the bucket again before relying on a blob that this writer has uploaded."""
+    def forget_uploads(self, *, intact: Iterable[str] = ()) -> None:
+        """Ask the bucket again before relying on a blob that this writer has uploaded, unless it is ``intact``."""
         self._uploaded.set_all([(blob_id, False) for blob_id in self._uploaded])
+        self._uploaded.set_all((blob_id, True) for blob_id in intact)
         self._last_written = None
 
     def _knows_bucket(self, first: int) -> bool:
@@ -116,15 +116,6 @@ class SegmentWriter:
     def without_foreign(self, names: Iterable[SegmentName]) -> list[SegmentName]:
         """Return the segments except those that are known to come from another copy of the world."""
         return [name for name in names if self.ledger.block_hash(name.last) in (None, name.block_id)]
-
-    async def write_separate_blobs(self, height: int) -> None:
-        """Upload the separate blobs of a block that the bucket lacks."""
-        await self._upload_separately((await asyncio.to_thread(self._pack_block, height))[1])
-
-    async def write_documents(self) -> None:
-        """Upload the blobs of the genesis and the membership directories that the bucket lacks."""
-        directory_ids = [content_id(encode(item.directory)) for item in self.ledger.chain.carried[1:]]
-        await self._upload_separately([self.ledger.genesis_hash, *directory_ids])
 
     def _pack(self, first: int, last: int) -> tuple[list[PackedBlock], list[str]]:
         """Return the blocks of one segment, and the ids of their separate blobs."""

@@ -4,8 +4,7 @@ Every storage node uploads to the same bucket, without coordination. From protoc
 (``segment_index``) when they are due (``schedule``). Older worlds get an object per blob (``index``) at random times.
 A copy of the world uploads nothing while its original owns the backup (``ownership``).
 
-At startup and then every hour, a node also runs a *scan*, which compares its ledger with the bucket's listing and
-uploads the missing objects. New blocks take priority over the scan.
+At startup and then every hour, a node also checks and repairs the bucket (``scan``), while the uploads continue.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
 
 from agentworld_client.bucket.layout import first_on_page
@@ -27,14 +26,17 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.recovery_point import recovery_point_ms
 from agentworld_node.backup.index import BucketIndex, uses_segments
 from agentworld_node.backup.ownership import BucketOwnership, NotOwner
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
+from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +47,7 @@ MAX_POLL_SECONDS = 10.0
 # The interval at which a node checks, without a request, whether a segment is due.
 SEGMENT_POLL_SECONDS = 0.5
 SCAN_INTERVAL_SECONDS = 3600.0
-# The interval between scans while the bucket lacks blocks that this node cannot supply.
+# The interval at which a node checks again the damage that it could not repair.
 GAP_SCAN_SECONDS = 60.0
 # If a block misses its recovery point by more than this, the bucket no longer counts as a complete copy.
 MAX_LAG_SECONDS = 30.0
@@ -78,6 +80,7 @@ class BucketUploader(BucketReader):
 
     def __post_init__(self) -> None:
         self.ownership = BucketOwnership(bucket=self, connect=self._connect, use_checksums=self.use_checksums)
+        self._scanner = BucketScanner(self.ledger)
         self._started_ms = unix_ms()
         self._backlog = Backlog(time.monotonic())
         self._turn = _draw_turn(streak=0)
@@ -149,12 +152,18 @@ class BucketUploader(BucketReader):
         return "the latest blocks have missed the recovery point, because the bucket is slow or older blocks go first"
 
     @property
+    def damage(self) -> str:
+        """A description of damage in the bucket that this node could not repair, or an empty string."""
+        return "" if self.spec() is None or self.ownership.blocker else self._scanner.damage
+
+    @property
     def is_complete(self) -> bool:
         """Whether the configured bucket is a complete copy of the ledger, apart from blocks that are not late yet."""
         return (
             self.scanned_spec is not None
             and self.scanned_spec == self.spec()
             and not self.lag_reason
+            and not self.damage
             and not self.pruning_problem
             and not self.ownership.problem
         )
@@ -170,6 +179,7 @@ class BucketUploader(BucketReader):
         while True:
             if spec != self.spec():
                 spec, self._backlog = self.spec(), Backlog(time.monotonic())
+            key_digest = self._key_digest(spec)
             try:
                 if spec is not None:
                     await self._upload_continuously(spec)
@@ -187,7 +197,18 @@ class BucketUploader(BucketReader):
                     raise
                 self._record_error(error)
             self.scanned_spec = None  # the bucket may be emptied or replaced while it is being fixed
-            await asyncio.sleep(RETRY_SECONDS if self.problem else min(MAX_POLL_SECONDS, 2 * SEGMENT_POLL_SECONDS))
+            pause = min(MAX_POLL_SECONDS, RETRY_SECONDS, 2 * SEGMENT_POLL_SECONDS)
+            for _ in range(round(RETRY_SECONDS / pause) if self.problem else 1):
+                await asyncio.sleep(pause)
+                if self._key_digest(self.spec()) != key_digest:
+                    break
+
+    def _key_digest(self, spec: ObjectStoreSpec | None) -> str:
+        """Return a value that changes with the access key. It is stored, and so is too short to reveal the key."""
+        try:
+            return "" if spec is None else content_id(b"\0".join(map(self.secrets, spec.secrets)))[:6]
+        except (OSError, ValueError):
+            return ""  # opening the bucket reports that
 
     def committed(self, bundle: BlockBundle) -> None:
         """Record the time and size of a new block. Its batch has kept the encoding that the ledger has stored."""
@@ -291,11 +312,12 @@ class BucketUploader(BucketReader):
         self.problem = ""
 
     async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
-        """Keep uploading to the bucket ``spec``, until the World configures another bucket or CA bundle."""
-        ca_bundle = self.ca_bundle
+        """Keep uploading to the bucket ``spec``, until the World configures another bucket, key or CA bundle."""
+        ca_bundle, key_digest = self.ca_bundle, self._key_digest(spec)
 
         def is_current() -> bool:
-            return self.spec() == spec and self.ca_bundle == ca_bundle and self.ownership.is_owner
+            has_same_access = self.ca_bundle == ca_bundle and self._key_digest(spec) == key_digest
+            return self.spec() == spec and has_same_access and self.ownership.is_owner
 
         await self.ownership.require(spec)
         self._urgent = (self.ledger.height, time.monotonic())
@@ -303,6 +325,7 @@ class BucketUploader(BucketReader):
             # This also reports an unusable bucket if there is nothing to upload yet.
             others = [name for name in await list_worlds(store) if name != self.ledger.genesis_hash]
             self._other_worlds = (spec, tuple(others[:MAX_OTHER_WORLDS]))
+            await self._scanner.check_key(store, key_digest)
             while is_current():
                 if self.ledger.height > 0:
                     await self._upload_and_scan(await self._choose_index(store), spec, is_current)
@@ -312,35 +335,55 @@ class BucketUploader(BucketReader):
                         return
 
     async def _upload_and_scan(self, index: BucketIndex, spec: ObjectStoreSpec, is_current: Callable[[], bool]) -> None:
-        """Upload new blocks and run the scans in between, until the settings or the layout change."""
-        next_scan_at = math.inf
-        scan: AsyncIterator[None] | None = index.scan()
+        """Upload new blocks and run the scans meanwhile, until the settings or the layout change."""
         await index.load()
         await index.upload_documents()  # only later documents are a change of keys
-        while is_current():
-            if scan is None and (index.needs_scan or time.monotonic() >= next_scan_at):
-                index.needs_scan = False
-                self.ownership.check_records()
-                await index.load()
-                scan = index.scan()
-            if await index.is_superseded():
-                return
-            if await self._upload_new_blocks(index, spec):
-                continue
-            # The blocks from before the start are due in a moment, and the bucket is not complete without them.
-            is_starting = index.can_append and index.height < max(1, self._urgent[0])
-            if scan is not None and not is_starting:
-                with contextlib.suppress(StopAsyncIteration):
-                    await anext(scan)
+        scan: asyncio.Task[None] | None = None
+        is_due, is_retry, scanned_height = True, False, 0
+        full_scan_at = retry_at = math.inf
+        try:
+            while is_current():
+                if scan is not None and scan.done():
+                    scan.result()
+                    scan, is_due, scanned_height = None, False, index.height
+                    full_scan_at = full_scan_at if is_retry else time.monotonic() + SCAN_INTERVAL_SECONDS
+                    retry_at = time.monotonic() + GAP_SCAN_SECONDS if index.first_missing or self.damage else math.inf
+                    self._report_scan(index, spec)
+                if not is_due and (index.needs_scan or time.monotonic() >= min(full_scan_at, retry_at)):
+                    is_due, is_retry = True, not index.needs_scan and time.monotonic() < full_scan_at
+                    await self._prepare_scan(index, scanned_height)
+                if await index.is_superseded():
+                    return
+                if await self._upload_new_blocks(index, spec):
                     continue
-                next_scan_at = time.monotonic() + (GAP_SCAN_SECONDS if index.first_missing else SCAN_INTERVAL_SECONDS)
-                scan, self.scanned_spec = None, spec
-                self._report(index, spec)
-                if self.height >= self.ledger.height and not self.pruning_problem:
-                    self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
-            if not is_starting:
-                self.problem = ""
-            await asyncio.sleep(self._poll_seconds(index))
+                # The blocks from before the start are due in a moment, and the bucket is not complete without them.
+                is_starting = index.can_append and index.height < max(1, self._urgent[0])
+                if is_due and scan is None and not is_starting:
+                    scan = start_shared_task(self._scanner.scan(index, spec, is_retry=is_retry), name="scan-bucket")
+                if not is_starting and self.scanned_spec == spec:
+                    self.problem = ""
+                seconds = self._poll_seconds(index)
+                await (asyncio.sleep(seconds) if scan is None else asyncio.wait([scan], timeout=seconds))
+        finally:
+            if scan is not None and scan.cancel():
+                await asyncio.wait([scan])
+
+    async def _prepare_scan(self, index: BucketIndex, scanned_height: int) -> None:
+        """Find the end of the bucket again, unless the steady appends of segments keep track of it."""
+        self.ownership.check_records()
+        height = index.height
+        is_appending = index.follows_schedule and scanned_height < first_on_page(height) <= height < self.ledger.height
+        if index.needs_scan or not is_appending:
+            index.needs_scan = False
+            await index.load()
+        if index.height < height:  # the bucket has lost its last blocks
+            self._urgent = (self.ledger.height, time.monotonic())
+
+    def _report_scan(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
+        self.scanned_spec, self.problem = spec, ""
+        self._report(index, spec)
+        if self.height >= self.ledger.height and not (self.pruning_problem or self.damage):
+            self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
 
     def _poll_seconds(self, index: BucketIndex) -> float:
         if index.follows_schedule and index.can_append:
@@ -388,7 +431,7 @@ class BucketUploader(BucketReader):
                 streak = min(streak, 1)  # look first next time, or two settled writers would both store every block
             self._turn = _draw_turn(streak=streak)
         self._report(index, spec)
-        if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem):
+        if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem or self.damage):
             self.complete_ms = unix_ms() - round(self.lag_seconds * 1000)
         return is_due()
 

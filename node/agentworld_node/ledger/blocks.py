@@ -39,6 +39,8 @@ there to the tip are stored, and any rows below it are waiting to be deleted. ``
 node's ledger started, either 1 or the height of a snapshot; the node has not executed the earlier blocks.
 """
 
+BACKUP_SCAN = "backup_scan"
+"""The key in the ``facts`` table for ``Ledger.backup_scan``. If it is lost, the scans start anew."""
 BACKUP_STANDING = "backup_standing"
 """The key in the ``facts`` table for ``Ledger.backup_standing``. If it is lost, the node only waits longer."""
 FAILING_RULES = "failing_rules"

@@ -64,6 +64,7 @@ from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
+    BACKUP_SCAN,
     BACKUP_STANDING,
     BEGUN_AT,
     BUNDLE_PREFIX,
@@ -157,6 +158,8 @@ class Ledger:
         self._is_verified = is_verified
         self._stored_failures: str = data_dir.world.fact(FAILING_RULES) or "[]"
         self.failing_rules = FailingRules(self._stored_failures)
+        self.backup_scan: str = data_dir.world.fact(BACKUP_SCAN) or ""
+        """The result of the last scan of the bucket, as ``ScanRecord`` encodes it."""
         self.backup_standing: str = data_dir.world.fact(BACKUP_STANDING) or ""
         """Whether a restored node owned its backup when it last looked, as ``BucketOwnership`` encodes it."""
         self._commit_lock = asyncio.Lock()
@@ -257,6 +260,11 @@ class Ledger:
         """
         self._rekey = (height, directory)
         self.chain = self._with_scheduled_rekey(self.chain)
+
+    async def save_backup_scan(self, record: str) -> None:
+        """Store ``backup_scan``."""
+        await self.persistence.write(lambda: self._world.set_facts(**{BACKUP_SCAN: record}))
+        self.backup_scan = record
 
     async def save_backup_standing(self, standing: str) -> None:
         """Store ``backup_standing``."""

@@ -212,6 +212,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             (dataclasses.replace(status.alerts, sinks=()), status.alerts.refusing),
             (status.reconciliation.compared_ms > 0, status.reconciliation.members),
             (status.bucket_complete, status.bucket_problem, status.bucket_late, status.bucket_other_worlds),
+            status.bucket_damaged,
             status.nearly_full,
             (status.engine, status.engine_problem),
             (status.key_problems, status.beat_problem, status.open_proposals, status.modules),

@@ -96,6 +96,7 @@ DOCUMENT: dict[str, Any] = {
         "missing": 2,
         "bucket_complete": True,
         "bucket_problem": "is full",
+        "bucket_damaged": True,
         "bucket_keys": True,
         "bucket_complete_ms": 9,
         "bucket_height": 6,
@@ -200,6 +201,7 @@ STATUS = NodeStatus(
     storage_missing=2,
     bucket_complete=True,
     bucket_problem="is full",
+    bucket_damaged=True,
     bucket_keys=True,
     bucket_complete_ms=9,
     bucket_height=6,
@@ -330,6 +332,14 @@ def test_node_that_has_fallen_behind_does_not_hide_a_late_backup() -> None:
     late = dataclasses.replace(behind, sync_state=IN_SYNC, bucket_complete=False, bucket_late="is late")
     found = storage_of({"a": behind, "b": late}, [])
     assert (found.bucket_problem, found.bucket_complete, found.holders) == ("is late", False, 2)
+
+
+def test_one_node_that_has_found_damage_overrules_the_others() -> None:
+    unaware = NodeStatus(roles=("storage",), storage_checked=True, bucket_complete=True, bucket_complete_ms=9)
+    aware = NodeStatus(roles=("storage",), bucket_damaged=True, bucket_problem="is damaged", bucket_complete_ms=4)
+    found = storage_of({"a": unaware, "b": aware}, [], has_own_keys=True)
+    assert (found.bucket_problem, found.bucket_complete, found.bucket_complete_ms) == ("is damaged", False, 4)
+    assert found.holders == 1
 
 
 def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys(

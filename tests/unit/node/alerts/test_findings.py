@@ -116,6 +116,13 @@ async def test_full_disk_is_not_reported_as_a_stalled_world(node: RunningNode, m
     assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["disk_full"]
 
 
+async def test_a_damaged_backup_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert node.node.alerts is not None
+    delivery = node.node.alerts.delivery
+    monkeypatch.setattr(type(node.node.bucket), "damage", "the backup is damaged")
+    assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["backup_damaged"]
+
+
 async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
     assert node.node.alerts is not None
     delivery = node.node.alerts.delivery

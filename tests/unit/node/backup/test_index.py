@@ -52,7 +52,7 @@ def node(
         height=height,
         chain=SimpleNamespace(carried=[]),
         revocations=SimpleNamespace(statements=[]),
-        ids_at=lambda at: (content_id(f"{history}{at}".encode()), content_id(f"certificate {at}".encode())),
+        ids_at=lambda at: (content_id(f"{history}{at}".encode()), content_id(f"votes {history}{at}".encode())),
     )
     return BucketIndex(ledger=ledger, store=store, settings=settings_of(sealed=sealed or SealedKeys()))
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import web
@@ -168,17 +169,16 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
         return web.Response(headers={"ETag": "x"})
 
     store.answer = answer
-    entries = [SimpleNamespace(blob_hash=blob_id)]
     ledger: Any = SimpleNamespace(
         genesis=SimpleNamespace(world_id="aurora"),
         genesis_hash="cd" * 32,
+        backup_scan="",
         chain=SimpleNamespace(carried=[]),
         revocations=SimpleNamespace(statements=[]),
         first_height=1,
         height=1,
         failure=None,
         retention=SimpleNamespace(keeps_history=True),
-        blobs=lambda: iter(entries),
         blobs_at=lambda _height: [blob_id],
         blob=lambda _id: b"data",
         ids_at=lambda _height: (blob_id, blob_id),
@@ -187,6 +187,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     bucket = BucketUploader(
         ledger=ledger, settings=settings_of(storage=storage, recovery_point_ms=1000, secrets_folder=str(secrets))
     )
+    bucket._scanner = AsyncMock(damage="")  # the blocks are made up
     filling = asyncio.create_task(bucket.run())
     await eventually(lambda: bucket.is_complete, what="the whole bucket")
     filling.cancel()

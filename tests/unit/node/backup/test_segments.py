@@ -24,6 +24,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup import index, segment_index, segment_writer
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
+from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
 from agentworld_node.backup.uploader import BucketUploader
@@ -31,6 +32,7 @@ from agentworld_node.backup.verified_segments import verify_segments
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
 from tests.unit.core.world.agents import register
+from tests.unit.node.backup.test_uploader import SPEC
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import settings_of
 
@@ -129,11 +131,13 @@ def bucket(
     return Bucket(tmp_path_factory.mktemp("ledgers"), ledgers)
 
 
-async def scan(node: BucketIndex) -> None:
-    node.needs_scan = False
+async def scan(node: BucketIndex) -> str:
+    """Run the first scan of a new node, and return the damage that remains."""
+    node.needs_scan, node.ledger.backup_scan = False, ""
     await node.load()
-    async for _ in node.scan():
-        pass
+    scanner = BucketScanner(node.ledger)
+    await scanner.scan(node, SPEC)
+    return scanner.damage
 
 
 async def test_any_height_is_read_from_one_segment(bucket: Bucket) -> None:

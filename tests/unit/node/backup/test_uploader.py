@@ -143,6 +143,47 @@ async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: R
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("comparing_always")
+async def test_damage_that_remains_reaches_the_status_and_does_not_stop_uploads(
+    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, put = filling.node, ObjectStore.put
+    genesis = f"{node.ledger.genesis_hash}/blobs/{node.ledger.genesis_hash}.gz"
+
+    async def refuse_repair(self: ObjectStore, name: str, data: bytes) -> None:
+        if name.startswith(genesis):
+            raise OSError("status code: 403")
+        await put(self, name, data)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ObjectStore, "put", refuse_repair)
+        await store.put_async(genesis, b"")
+        await eventually(lambda: node.bucket.damage, what="the scan finds the damage")
+        await grow(alone, "v0", 8)
+        await eventually(lambda: node.bucket.height == 8, what="the new block in the bucket")
+        async with filling.client() as client:
+            storage = (await client.status())["storage"]
+        assert (storage["bucket_complete"], storage["bucket_damaged"]) == (False, True)
+        assert genesis in storage["bucket_problem"]
+        assert "agentworld_bucket_damaged 1.0" in node.metrics.page()
+    await eventually(lambda: node.bucket.is_complete, what="the repair")
+
+
+@pytest.mark.slow
+async def test_an_idle_world_reports_a_new_key_that_cannot_write(
+    filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket, key_file = filling.node.bucket, tmp_path / SPEC.secrets[0].file_name
+    monkeypatch.setattr(uploader, "RETRY_SECONDS", 3600.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(ObjectStore, "put", Mock(side_effect=OSError("status code: 403")))
+        key_file.write_text("read-only")
+        assert "denied access" in await eventually(lambda: bucket.problem)
+    key_file.write_text("corrected")
+    await eventually(lambda: bucket.is_complete and not bucket.problem, what="the corrected key is in use")
+
+
+@pytest.mark.slow
 @both_layouts
 async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: MemoryStore, filling: RunningNode) -> None:
     ledger = filling.node.ledger

@@ -1,0 +1,256 @@
+"""Scan the bucket: decide whether the world can be restored from it, and remember the damage that remains.
+
+A scan compares listings with the ledger, which finds missing objects cheaply. It then reads back everything that a
+restore needs, and a few older blocks. Those are read in *rounds*. Each node starts a round at a random height, so that
+the nodes share the work. The rest of the round and the damaged heights are stored in the ledger, because a restart
+must neither start the round anew nor hide damage.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import itertools
+import json
+import logging
+import random
+import secrets
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+
+from agentworld_client.bucket.layout import (
+    PAGES_PER_FOLDER,
+    SegmentName,
+    first_on_page,
+    last_on_page,
+    parse_segment_names,
+    segment_folder,
+)
+from agentworld_client.bucket.object_store import ObjectStore, with_replacements
+from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_node.backup.index import BucketIndex
+from agentworld_node.backup.read_back import ReadBack
+from agentworld_node.backup.segment_writer import find_gaps
+from agentworld_node.ledger.ledger import Ledger
+
+log = logging.getLogger(__name__)
+
+# A read is one segment, or one block in the layout before protocol version 6.
+HOURLY_OLD_READS = 8
+"""The reads of old blocks in one scan. The members share this number, but each makes at least two."""
+MAX_OLD_READS = 128
+"""The reads of old blocks in the first scan after a start. The same limit applies to blocks that seem damaged."""
+MAX_OLD_BYTES = 32 * 1024 * 1024
+MAX_RECENT_READS = 1024
+"""The reads of the blocks since the latest snapshot. Any further ones count as old blocks."""
+MAX_RECENT_BYTES = 256 * 1024 * 1024
+MAX_DAMAGED_RANGES = 16
+MAX_MESSAGE_LENGTH = 900
+
+Check = Callable[[], Awaitable[str]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScanRecord:
+    """The state that a node keeps between its scans. ``unread`` is the rest of the round."""
+
+    count: int = 0
+    unread: Sequence[range] = ()
+    damaged: Sequence[range] = ()
+    damage: str = ""
+    key_digest: str = ""
+
+    def encode(self) -> str:
+        """Return the record as JSON."""
+        return json.dumps(dataclasses.asdict(self), default=lambda heights: [heights.start, heights.stop])
+
+
+def parse_record(text: str) -> ScanRecord:
+    """Parse a stored record. An empty or invalid one gives a new record."""
+    if not text:
+        return ScanRecord()
+    try:
+        fields = json.loads(text)
+        return ScanRecord(**fields | {name: [range(*pair) for pair in fields[name]] for name in ("unread", "damaged")})
+    except (ValueError, TypeError, KeyError) as error:
+        log.warning("ignoring the stored result of the last scan of the bucket: %s", error)
+        return ScanRecord()
+
+
+class BucketScanner:
+    """Runs the scans of one node, and keeps their result."""
+
+    def __init__(self, ledger: Ledger):
+        self._ledger = ledger
+        self._record = parse_record(ledger.backup_scan)
+        self._scanned_spec: ObjectStoreSpec | None = None
+        self._last: _Scan | None = None
+
+    @property
+    def damage(self) -> str:
+        """A description of damage that this node could not repair, or an empty string."""
+        return self._record.damage and f"the backup is damaged: {self._record.damage}"
+
+    async def check_key(self, store: ObjectStore, digest: str) -> None:
+        """Write an object if the access key has changed, or an idle world would not notice that it is read-only."""
+        if self._record.key_digest not in ("", digest):
+            await store.put(f"write-checks/{secrets.token_hex(8)}", b"agent-world write check\n")
+        self._record = dataclasses.replace(self._record, key_digest=digest)
+
+    async def scan(self, index: BucketIndex, spec: ObjectStoreSpec, *, is_retry: bool = False) -> None:
+        """Scan the bucket. A retry ends early if the damage that the last scan has reported is still there."""
+        if is_retry and self._last is not None and await self._last.is_still_damaged():
+            return
+        share = max(2, HOURLY_OLD_READS // len(self._ledger.next_directory().members))
+        scan, before = _Scan(index, spec), self.damage
+        self._record = await scan.run(self._record, old_reads=share if spec == self._scanned_spec else MAX_OLD_READS)
+        self._scanned_spec, self._last = spec, scan if self.damage else None
+        if self.damage != before:
+            log.warning("%s", self.damage or "the backup is no longer damaged")
+        if not self._ledger.write_problem:
+            await self._ledger.save_backup_scan(self._record.encode())
+
+
+class _Scan:
+    """One scan. It runs beside the uploads, and covers the blocks that the bucket had at its start."""
+
+    def __init__(self, index: BucketIndex, spec: ObjectStoreSpec):
+        self._index, self._ledger, self._reader = index, index.ledger, ReadBack(index, spec)
+        self._through = index.height
+        self._damaged = list[range]()
+        self._damage = ""
+        self._failed_check: Check | None = None
+
+    async def run(self, last: ScanRecord, *, old_reads: int) -> ScanRecord:
+        reader, archived = self._reader, self._ledger.retention.archived
+        recent = range(max(1, reader.snapshot_height), self._through + 1)
+        needs_repair = self._through > 0 and bool(await reader.check_restore())
+        suspects = await self._compare_listings(last)
+        if self._through < archived:  # the bucket ends before the blocks that only it had
+            suspects.append(range(self._through + 1, self._through + 2))
+        for check in (reader.check_documents, reader.check_snapshot):
+            self._note(await check(), check)
+        skipped = await self._read([recent], reads=MAX_RECENT_READS, size=MAX_RECENT_BYTES)
+        suspects = _up_to(_merge([*suspects, *last.damaged]), max(self._through, archived))
+        unchecked = await self._read(suspects, reads=MAX_OLD_READS, size=MAX_OLD_BYTES)
+        unread = await self._continue_round(last.unread, skipped[0].stop if skipped else recent.start, reads=old_reads)
+        reader.clear_caches()
+        if needs_repair:
+            self._note(await reader.check_restore(), reader.check_restore)
+            reader.clear_caches()
+        self._index.note_intact_blobs(reader.intact_blobs)
+        if unchecked and not self._damage:
+            self._damage = f"the nodes are still checking the blocks from {unchecked[0].start} on"
+        return dataclasses.replace(
+            last,
+            count=last.count + 1,
+            unread=unread,
+            damaged=_merge([*self._damaged, *unchecked], limit=MAX_DAMAGED_RANGES),
+            damage=self._damage[:MAX_MESSAGE_LENGTH],
+        )
+
+    async def is_still_damaged(self) -> bool:
+        try:
+            return self._failed_check is not None and bool(await self._failed_check())
+        finally:
+            self._reader.clear_caches()
+
+    def _note(self, damage: str, check: Check) -> None:
+        if damage and not self._damage:
+            self._damage, self._failed_check = damage, check
+
+    async def _continue_round(self, unread: Sequence[range], stop: int, *, reads: int) -> list[range]:
+        """Read on in the round, and then in a new one over the heights below ``stop``. Return the rest of the round."""
+        split = random.randint(1, stop)  # noqa: S311 - not used for security
+        next_round = [heights for heights in (range(1, split), range(split, stop)) if heights]
+        rest = await self._read([*_up_to(unread, self._through), *next_round], reads=reads, size=MAX_OLD_BYTES)
+        return rest[: len(rest) - len(next_round)] if len(rest) > len(next_round) else rest
+
+    async def _read(self, ranges: Iterable[range], *, reads: int, size: int) -> list[range]:
+        """Check each range from its end backwards, until a limit is reached. Return the heights that are left."""
+        reader, rest = self._reader, [heights for heights in ranges if heights]
+        byte_limit = reader.bytes_read + size
+        while rest and reads > 0 and reader.bytes_read < byte_limit:
+            height, bytes_before = rest[0][-1], reader.bytes_read
+            first = next((known.start for known in self._damaged if height in known), None)
+            if first is None:
+                first, damage = await reader.check_block(height)
+                if damage:
+                    self._damaged.append(range(first, height + 1))
+                self._note(damage, partial(self._check_block, height))
+                if damage or reader.bytes_read > bytes_before:
+                    reads -= 1
+            rest[:1] = [range(rest[0].start, first)] if first > rest[0].start else []
+        return rest
+
+    async def _check_block(self, height: int) -> str:
+        return (await self._reader.check_block(height))[1]
+
+    async def _compare_listings(self, last: ScanRecord) -> list[range]:
+        """Upload the objects that the listings lack, and return heights that are still missing or seem damaged.
+
+        To keep the cost constant, this lists the newest folder of 1,000 pages, another one in turn, and those with
+        known damage. Blocks that only the index pages list are in no segment either, so this also repacks them.
+        """
+        index = self._index
+        if not index.follows_schedule:
+            check = partial(self._reader.attempt, index.upload_missing_blobs)
+            self._note(await check(), check)
+            return []
+        span = PAGES_PER_FOLDER * last_on_page(1)
+        folders = range(1, max(1, self._through) + 1, span)
+        heights = [folders[-1], folders[last.count % len(folders)], *(item.start for item in last.damaged)]
+        missing, empty = list[range](), list[range]()
+        for first in sorted({height - (height - 1) % span for height in (*heights, index.first_missing) if height}):
+            folder = f"{self._ledger.genesis_hash}/{segment_folder(first).rpartition('/')[0]}"
+            names, filled = await asyncio.to_thread(self._parse_listing, await index.store.sizes(folder))
+            self._reader.use_listing(names)
+            end = min(self._through, first + span - 1)
+            gaps = find_gaps(names, first, end)
+            empty += set(find_gaps(filled, first, end)).difference(gaps)
+            for gap in gaps:
+                missing += await self._fill(gap)
+        listed = await index.count_rows() if missing else 0
+        starts = [max(gap.start, listed + 1) for gap in missing if gap[-1] > listed]
+        if not index.needs_scan:  # otherwise an append has found another gap meanwhile
+            index.first_missing = min(starts, default=0)
+        return [*(range(start, start + 1) for start in starts[:MAX_DAMAGED_RANGES]), *empty]
+
+    def _parse_listing(self, sizes: Mapping[str, int]) -> tuple[list[SegmentName], list[SegmentName]]:
+        """Return the world's segments in a listing, and those of them that are not empty or have a replacement."""
+        names, genesis_hash = self._reader.writer.without_foreign(parse_segment_names(sizes)), self._ledger.genesis_hash
+        return names, [name for name in names if any(map(sizes.get, with_replacements(name.path(genesis_hash))))]
+
+    async def _fill(self, gap: range) -> list[range]:
+        """Upload the blocks of a gap that this node has, and return the other heights."""
+        height = min(max(gap.start, self._ledger.first_height), gap.stop)
+        missing = [range(gap.start, height)]
+        while height in gap:
+            stop = min(last_on_page(height) + 1, gap.stop)
+            fill = partial(self._reader.writer.fill_page, first_on_page(height), through=gap[-1])
+            if failure := await self._reader.attempt(fill):
+                log.warning("cannot upload the blocks from %d on again: %s", height, failure)
+                missing.append(range(height, stop))
+            self._reader.clear_caches()
+            height = stop
+        return _merge(missing)
+
+
+def _up_to(ranges: Iterable[range], last: int) -> list[range]:
+    return [range(heights.start, min(heights.stop, last + 1)) for heights in ranges if heights.start <= last]
+
+
+def _merge(ranges: Iterable[range], *, limit: int | None = None) -> list[range]:
+    """Return sorted, disjoint ranges with all these heights. To meet a ``limit``, the closest ones are joined."""
+    merged = list[range]()
+    for heights in sorted(filter(None, ranges), key=lambda item: item.start):
+        if merged and heights.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, heights.stop))
+        else:
+            merged.append(heights)
+    if limit is None or len(merged) <= limit:
+        return merged
+    by_distance = sorted(range(1, len(merged)), key=lambda at: merged[at - 1].stop - merged[at].start)
+    cuts = [0, *sorted(by_distance[: limit - 1]), len(merged)]
+    return [range(merged[start].start, merged[stop - 1].stop) for start, stop in itertools.pairwise(cuts)]
