@@ -236,7 +236,8 @@ def test_same_commit_restores_the_town_after_its_namespace_is_deleted(town: Back
     assert town.goods("before-loss") == 1
     wait_for_event(town, "agent.moved", agent="alma")
     assert town.read("value", "agent/alma")["public_key"] == alma["public_key"]
-    assert not namespace.is_true("aw", "town", "Degraded")
+    # The first backup waits minutes for an objection of the original. test_drill.py waits for it.
+    assert namespace.condition("aw", "town", "Degraded")["reason"] in ("AsExpected", "NotBackedUp")
     # The fixture runs `verify --replay` at the end, over the blocks from before and after the loss.
 
 

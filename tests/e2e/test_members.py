@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shlex
 import subprocess
 import sys
 import textwrap
@@ -19,7 +20,6 @@ from agentworld_core.signing import Ed25519Signer
 from tests.e2e.kube import (
     REPOSITORY,
     TIMEOUT_SECONDS,
-    TOOL,
     Body,
     Namespace,
     RunningWorld,
@@ -155,7 +155,7 @@ class KeyHolders:
         self._blocks = [textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL)]
         kubectl = folder / "bin/kubectl"
         kubectl.parent.mkdir()
-        command = f"{TOOL} --name {namespace.cluster.name} kubectl -n {namespace.name}"
+        command = shlex.join([*namespace.cluster.kubectl_command, "-n", namespace.name])
         kubectl.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
         kubectl.chmod(0o755)
         path = f"{kubectl.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"

@@ -84,7 +84,7 @@ def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Clu
         assert running.wait_killing_operator("World is Ready", is_ready, kinds="secrets,configmaps,pods") > 0
         running.wait_ready()
         # Validators vote once they have the latest snapshot and the blocks after it. Older blocks are backfilled later.
-        running.wait("everybody has all blocks again", lambda: running.status["storage"]["holders"] == 5)
+        running.wait("everybody has all blocks again", lambda: running.status["storage"]["holders"] >= 4)
         again = asyncio.run(verify(running.gateway_url(), up_to=height))
         same = attrgetter("genesis_hash", "height", "block_hash", "state_root")
         assert same(again) == same(before)

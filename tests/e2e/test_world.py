@@ -16,6 +16,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
 from tests.e2e.api_reader import CommandFailed
+from tests.e2e.copies import restore_objects, wait_until_pods_are_held_back
 from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
 from tests.e2e.power_loss import assert_power_loss_raises_a_lasting_alert, prepare_second_node
 from tests.e2e.traffic import Traffic, assert_each_once, commit
@@ -183,6 +184,14 @@ def test_world_alerts_without_power_and_recovers_with_its_actions(namespace: Nam
     assert_power_loss_raises_a_lasting_alert(edge, tmp_path)
     asyncio.run(act(edge.gateway_url()))  # the gateway has the whole chain again when this action is committed
     assert_each_once(edge.gateway_url(), acknowledged)
+
+
+def test_copied_pods_wait_for_the_operator(aurora: RunningWorld, namespace: Namespace) -> None:
+    original = aurora.namespace
+    validator = original.find("pvc,pods", "agentworld.dev/validator=aurora-0")
+    gateway = original.find("pods", "app.kubernetes.io/component=gateway")[0]
+    restore_objects([*original.find("sa,secrets,cm"), *validator, gateway], namespace)
+    wait_until_pods_are_held_back(namespace)
 
 
 def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace: Namespace) -> None:

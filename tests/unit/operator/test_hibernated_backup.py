@@ -9,9 +9,11 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.owners import CLAIM, OBJECTION, OWNER, Record
 from agentworld_core.errors import NotAvailable
-from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, Buckets, put_secret
+from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, Buckets, put_secret, settings
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.test_instance import recreate
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
@@ -36,6 +38,25 @@ async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypat
     assert harness.world["storage"]["bucketHeight"] == harness.world["head"]["height"] == 9
     assert harness.world["storage"]["bucketComplete"]
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+
+
+@pytest.mark.parametrize(
+    ("kind", "height", "problem"),
+    [(OWNER, 8, "taken over"), (OBJECTION, 0, "original world is alive"), (CLAIM, 5, "not backed up")],
+)
+async def test_blocks_of_another_instance_do_not_count(
+    monkeypatch: pytest.MonkeyPatch, kind: str, height: int, problem: str
+) -> None:
+    buckets = Buckets(monkeypatch)
+    harness = await stopped(buckets, saved=12)
+    recreate(harness, "ConfigMap", "PersistentVolumeClaim")
+    await harness.once()
+    own = Record(kind=kind, party="", instance_id=settings(harness)["instance"]["id"], term=1, height=5)
+    for record in (own, Record(kind=OWNER, party="", instance_id="f" * 32, term=2, height=8)):
+        buckets.at("new").put(record.path(harness.world["genesisHash"]), b"")
+    await harness.once()
+    assert (harness.world["storage"]["bucketHeight"], harness.world["storage"]["bucketComplete"]) == (height, False)
+    assert problem in harness.message("World", "aurora", "Degraded")
 
 
 async def test_blocks_missing_from_the_bucket_are_reported(

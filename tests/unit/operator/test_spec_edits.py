@@ -55,11 +55,11 @@ SKIPPED_WHILE_RUNNING = (
 IMAGE = Image(reference="node:1")
 
 
-def objects_of(plan: Topology, *, reached: int = 0) -> list[Object]:
+def objects_of(plan: Topology, **recorded: Any) -> list[Object]:
     """Return the objects that the operator would create for a World."""
     sinks = plan_sinks(plan.world, dict.fromkeys(referenced_objects(plan.world)))
     made = [
-        files.node_config_map(plan, {}, {}, reached=reached),
+        files.node_config_map(plan, {}, {}, **recorded),
         services.peers_service(plan),
         services.disruption_budget(plan),
         *build_routes(plan.world).values(),
@@ -108,7 +108,9 @@ def topology_of(harness: Harness) -> Topology:
 def not_as_declared(harness: Harness) -> list[str]:
     """Return the objects that are missing or differ from those that the operator would create for a new World."""
     wrong, genesis = [], harness.kube.read("ConfigMap", "aurora-genesis")
-    for desired in objects_of(topology_of(harness), reached=int(annotation(genesis, REACHED_HEIGHT) or 0)):
+    reached = int(annotation(genesis, REACHED_HEIGHT) or 0)
+    settings = files.read_settings(harness.kube.read("ConfigMap", "aurora-config"))
+    for desired in objects_of(topology_of(harness), reached=reached, instance=settings.instance, place=settings.place):
         kind, name = desired["kind"], desired["metadata"]["name"]
         # Objects that outlive their World do not have this label.
         desired["metadata"]["labels"].pop("app.kubernetes.io/instance", None)

@@ -538,7 +538,7 @@ async def test_observers_are_created_scaled_and_removed_with_all_their_objects()
     service = {"type": "NodePort", "peerPort": 4500}
     harness.apply("World", "aurora", observers={"replicas": 2, "service": service})
     await harness.settle()
-    shared = [f"{kind} aurora-observer" for kind in ("Deployment", "NetworkPolicy", "Service")]
+    shared = [f"{kind} aurora-observer" for kind in ("Deployment", "NetworkPolicy", "Service", "ServiceAccount")]
     assert made() == sorted([*shared, "Pod aurora-observer-0", "Pod aurora-observer-1"])
     assert harness.world["observers"] == {"ready": 2, "address": "192.0.2.1:30500"}
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
