@@ -71,6 +71,6 @@ class Runner:
             return await work(dataclasses.replace(context, kube=view))
 
     async def _run_in_view(self, work: Work[T], context: Context, view: FreshView, reader: Reader) -> T:
-        result = await work(dataclasses.replace(context, kube=view))
+        result = await work(dataclasses.replace(context, kube=view, find_named=self.caches.objects.named))
         self.caches.references.keep_only(reader, view.references)
         return result

@@ -20,7 +20,7 @@ from tests.integration.buckets import SECRET, serving
 pytestmark = pytest.mark.long
 
 NAMESPACES = ("drill-production", "drill-copied", "drill-restored")
-KINDS = "pvc,sa,secrets,cm,pods,replicasets,endpointslices,services,deployments,leases,roles,rolebindings,pdb"
+KINDS = "pvc,sa,secrets,cm,pods,replicasets,endpointslices,services,deployments,leases,roles,rolebindings,pdb,ing"
 
 
 @pytest.fixture
@@ -31,6 +31,7 @@ def manifests(cluster: Cluster, tmp_path: Path) -> Iterator[list[Body]]:
     harbor = world(
         "harbor",
         validators={"replicas": 4},
+        gateway={"ingress": {"host": "harbor.example"}},
         network={"networkPolicy": False},
         storage={"objectStore": bucket_spec(host)},
         backup={"recipients": [str(identity.to_public())]},
@@ -65,11 +66,13 @@ def wait_for_objection(copy: RunningWorld) -> None:
     copy.wait("the copy knows", lambda: "original world is alive" in copy.status["storage"]["bucketProblem"], pause=1)
     assert not copy.status["storage"]["bucketComplete"]
     assert copy.namespace.is_true("aw", copy.name, "Degraded")
+    assert copy.namespace.find("ing") == []
 
 
 def assert_untouched(production: RunningWorld, *, own: list[str], foreign: list[str]) -> None:
     url = production.gateway_url()
     assert_each_once(url, own)
+    assert production.namespace.find("ing")
     assert asyncio.run(count_in_ledger(url)).keys().isdisjoint(foreign)
     assert [NodeStatus.from_json(node).proofs for node in production.nodes().values()] == [()] * 4
 

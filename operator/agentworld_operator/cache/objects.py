@@ -70,6 +70,10 @@ class ObjectCache:
         names = sorted(self._names.get((kind, world), ()))
         return [unpack(self._entries[kind][world.namespace][name].data) for name in names]
 
+    def named(self, kind: str, name: str) -> list[Object]:
+        """Return the cached objects of one kind and name in all namespaces."""
+        return [unpack(entries[name].data) for entries in self._entries.get(kind, {}).values() if name in entries]
+
     def has(self, kind: str, world: WorldKey) -> bool:
         """Return whether a World has a cached object of this kind."""
         return (kind, world) in self._names

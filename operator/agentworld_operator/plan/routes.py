@@ -76,6 +76,12 @@ def _gateway_name(world: World) -> str:
     return objects.follower_name(world.name, "gateway")
 
 
+def hosts_of(route: Mapping[str, Any]) -> set[str]:
+    """Return the host names of an Ingress or an HTTPRoute."""
+    spec = route["spec"]
+    return {*(spec.get("hostnames") or ()), *(rule["host"] for rule in spec.get("rules") or () if "host" in rule)}
+
+
 def find_gateway_refusals(route: Mapping[str, Any]) -> list[str]:
     """Return a message for each Gateway that has refused the current version of a stored HTTPRoute."""
     return [

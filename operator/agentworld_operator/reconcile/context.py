@@ -130,6 +130,8 @@ class Context:
     """Creates an API client for the node at an address, like ``node_client``."""
     settings: Settings
     now_ms: Callable[[], int] = unix_ms
+    find_named: Callable[[str, str], Sequence[Object]] = lambda _kind, _name: ()
+    """Returns the cached objects of a kind and a name in all watched namespaces."""
     applied_versions: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
     status_cache: StatusCache = dataclasses.field(default_factory=StatusCache)
     throttle: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)

@@ -9,20 +9,35 @@ from __future__ import annotations
 
 import logging
 
+from agentworld_control import conditions as reasons
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.plan.routes import ROUTE_FIELDS, build_routes, find_gateway_refusals
+from agentworld_operator.plan.routes import ROUTE_FIELDS, build_routes, find_gateway_refusals, hosts_of
 from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.events import condition_of
+from agentworld_operator.reconcile.instance import find_instance
 from agentworld_operator.reconcile.scope import WorldScope
-from agentworld_operator.resources.objects import Object, name_of
+from agentworld_operator.resources.objects import Object, annotation, follower_name, genesis_config, name_of
 
 log = logging.getLogger(__name__)
 
+ORIGINAL_HOSTS = "agentworld.dev/original-hosts"
+"""Annotation on the genesis ConfigMap of a copy, with the host names that its original was seen to serve."""
 
-async def ensure_routes(scope: WorldScope) -> tuple[str, ...]:
+
+async def ensure_routes(scope: WorldScope, genesis_hash: str) -> tuple[str, ...]:
     """Apply the routes that a World asks for, delete its other routes, and return a message for each failure."""
     desired = build_routes(scope.world)
     problems: list[str] = []
+    wanted = {host for route in desired.values() for host in hosts_of(route)}
+    original_hosts = await _record_original_hosts(scope, genesis_hash, wanted=wanted)
     for kind in ROUTE_FIELDS:
+        if kind in desired and (taken := hosts_of(desired[kind]) & original_hosts):
+            del desired[kind]
+            problems.append(
+                f"this World is a copy, and has no {kind}, because its original serves {min(taken)}. Set another host in"
+                f" {ROUTE_FIELDS[kind]}. If the original is gone, remove the annotation {ORIGINAL_HOSTS} from ConfigMap"
+                f" {genesis_config(scope.world.name)}"
+            )
         if list_error := scope.snapshot.unlisted.get(kind):
             if kind in desired:
                 problems.append(_describe_failure(kind, list_error))
@@ -34,6 +49,32 @@ async def ensure_routes(scope: WorldScope) -> tuple[str, ...]:
         except KubernetesError as error:  # for example, the admission webhook of an Ingress controller is down
             problems.append(_describe_failure(kind, error))
     return tuple(problems)
+
+
+async def _record_original_hosts(scope: WorldScope, genesis_hash: str, *, wanted: set[str]) -> set[str]:
+    """Return the wanted host names that a restored World must leave to its original in another namespace.
+
+    An original that is not ready does not count, because this may be its recovery. The names are recorded, so that a
+    forgotten drill does not get the original's clients during the next outage.
+    """
+    config_map, world, find_named = scope.genesis_config_map, scope.world, scope.context.find_named
+    if not wanted or config_map is None or not find_instance(scope).is_restored:
+        return set()
+    statuses = {item["metadata"]["namespace"]: item.get("status") or {} for item in find_named("World", world.name)}
+    statuses.pop(world.metadata.namespace, None)
+    hosts = set(annotation(config_map, ORIGINAL_HOSTS).split())
+    for kind in ROUTE_FIELDS:
+        for route in find_named(kind, follower_name(world.name, "gateway")):
+            status = statuses.get(route["metadata"]["namespace"], {})
+            is_ready = condition_of(status, reasons.READY).get("status") == reasons.TRUE
+            is_older = (
+                route["metadata"]["creationTimestamp"] < scope.snapshot.raw_world["metadata"]["creationTimestamp"]
+            )
+            if is_ready and is_older and status.get("genesisHash") == genesis_hash:
+                hosts |= hosts_of(route)
+    hosts &= wanted
+    await scope.applier.annotate(config_map, {ORIGINAL_HOSTS: " ".join(sorted(hosts))})
+    return hosts
 
 
 async def _ensure_route(scope: WorldScope, kind: str, desired: Object | None) -> list[str]:

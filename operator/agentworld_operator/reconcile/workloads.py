@@ -126,7 +126,7 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     departed = await delete_departed_validators(scope, directory) if directory is not None else []
     await clear_force_annotations(scope, nodes, departed)
     await delete_unused_resources(scope, directory)
-    route_problems = await ensure_routes(scope)
+    route_problems = await ensure_routes(scope, nodes.genesis_hash)
     return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems, route_problems=route_problems)
 
 

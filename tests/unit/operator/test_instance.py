@@ -1,6 +1,7 @@
 """Tests that a World keeps its instance ID, and that every copy of it gets another one."""
 
 import copy
+import dataclasses
 
 import pytest
 
@@ -96,6 +97,27 @@ async def test_world_of_an_earlier_release_is_not_restored(was_deleted: bool) ->
         await adopt(harness)
     await harness.settle()
     assert not settings(harness).instance.is_restored
+
+
+@pytest.mark.parametrize("is_original_running", [True, False])
+async def test_copy_leaves_the_host_name_to_a_running_original(is_original_running: bool) -> None:
+    route = {"parentRefs": [{"name": "edge"}], "hostnames": ["b.example"]}
+    original = await running(1, gateway={"ingress": {"host": "a.example"}, "httpRoute": route})
+    harness = original.copy()
+    original.apply("World", "aurora", hibernated=not is_original_running)
+    await original.settle()
+    for obj in original.kube.objects.values():
+        obj["metadata"]["namespace"] = "production"
+    harness.context = dataclasses.replace(harness.context, find_named=lambda *key: [original.kube.read(*key)])
+    recreate(harness)
+    await adopt(harness)
+    harness.restart()  # the original is out of sight from now on
+    await harness.settle()
+    expected = [] if is_original_running else ["aurora-gateway"]
+    assert harness.kube.names("Ingress") == harness.kube.names("HTTPRoute") == expected
+    harness.apply("World", "aurora", gateway={"ingress": {"host": "drill.example"}})
+    await harness.settle()
+    assert harness.kube.names("Ingress") == ["aurora-gateway"]
 
 
 async def test_pod_can_restart_with_the_token_of_a_deleted_account() -> None:
