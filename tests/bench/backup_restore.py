@@ -125,7 +125,8 @@ async def upload(ledger: Ledger, server_dir: Path) -> None:
 
 async def count_scan(bucket: FilledBucket) -> list[Request]:
     """Return the requests of an uploader that starts with a complete bucket. They include one hourly scan."""
-    with closing(open_ledger(bucket.history_dir)) as ledger:
+    as_hourly = mock.patch("agentworld_node.backup.scan.MAX_OLD_READS", 2)  # the share of one of four validators
+    with as_hourly, closing(open_ledger(bucket.history_dir)) as ledger:
         async with distant_bucket(bucket.server_dir) as proxy:
             await run_until_complete(create_uploader(ledger, bucket.server_dir, port=proxy.port))
     return proxy.requests

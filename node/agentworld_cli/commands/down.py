@@ -9,6 +9,7 @@ from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_cli.options import Data, RunningWorld
+from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_supervisor.processes import last_lines
 from agentworld_supervisor.waiting import stop_world
 
@@ -44,9 +45,13 @@ async def down(
 def _incomplete_backup_warning(log_sizes: Mapping[Path, int]) -> str:
     """Return the warning about an incomplete bucket backup that the nodes logged after their logs had these sizes.
 
-    Returns an empty string if no node logged one, or if any node logged that the backup is complete.
+    Returns an empty string if no node logged one, or if any node logged that the backup is complete. Damage counts
+    regardless, because the other nodes may not have read the same objects.
     """
     lines = [line for file, size in log_sizes.items() for line in last_lines(file, since=size, limit=_MAX_LOG_BYTES)]
+    for line in lines:
+        if BACKUP_DAMAGED in line:
+            return line[line.index(BACKUP_DAMAGED) :]
     texts = [line.partition("the bucket ")[2] for line in lines]
     warnings = [f"the bucket {text}" for text in texts if text.startswith("lacks ")]
     return warnings[0] if warnings and not any(text.startswith("has all ") for text in texts) else ""

@@ -61,6 +61,7 @@ class StatusReporter:
         reason, snapshot = node.not_ready(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         # A problem with the bucket that the world was restored from matters only while data is still missing.
+        bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
         restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
             world_id=chain.world_id,
@@ -115,11 +116,7 @@ class StatusReporter:
             storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete,
-            bucket_problem=node.bucket.ownership.problem
-            or node.bucket.pruning_problem
-            or node.bucket.problem
-            or node.bucket.damage
-            or restore_problem,
+            bucket_problem=". Also, ".join(filter(None, [bucket_error, node.bucket.damage])) or restore_problem,
             bucket_damaged=bool(node.bucket.damage),
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,

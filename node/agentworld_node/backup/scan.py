@@ -27,6 +27,7 @@ from agentworld_client.bucket.layout import (
     segment_folder,
 )
 from agentworld_client.bucket.object_store import ObjectStore, with_replacements
+from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.backup.index import BucketIndex
@@ -90,7 +91,7 @@ class BucketScanner:
     @property
     def damage(self) -> str:
         """A description of damage that this node could not repair, or an empty string."""
-        return self._record.damage and f"the backup is damaged: {self._record.damage}"
+        return self._record.damage and f"{BACKUP_DAMAGED}: {self._record.damage}"
 
     async def check_key(self, store: ObjectStore, digest: str) -> None:
         """Write an object if the access key has changed, or an idle world would not notice that it is read-only."""

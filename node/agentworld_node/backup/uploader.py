@@ -268,6 +268,8 @@ class BucketUploader(BucketReader):
                 await self._upload_remaining(spec)
         except (AgentWorldError, TimeoutError) as error:
             failure = str(error) or f"the upload timed out after {seconds:g} s"
+        if self.damage:
+            log.warning("%s", self.damage)
         if self.height >= newest:
             log.info("the bucket has all blocks up to %d", newest)
         else:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
+from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
@@ -324,9 +325,13 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     bucket_time = str(before.get("bucketTime") or "")
     if summary.bucket_complete_ms > milliseconds_of(bucket_time):
         bucket_time = timestamp(summary.bucket_complete_ms)
+    # Only a running node can tell that damage is gone. The operator reads no more than the end of the bucket.
+    last_problem = str(before.get("bucketProblem") or "")
+    is_stopped = facts.topology.world.spec.hibernated or not facts.statuses
+    damage = last_problem if is_stopped and BACKUP_DAMAGED in last_problem else ""
     return fields | {
-        "bucketComplete": summary.bucket_complete,
-        "bucketProblem": summary.bucket_problem or _unchecked_bucket_note(facts),
+        "bucketComplete": summary.bucket_complete and not damage,
+        "bucketProblem": damage or summary.bucket_problem or _unchecked_bucket_note(facts),
         "bucketHeight": summary.bucket_height if _is_bucket_height_known(facts) else before.get("bucketHeight") or 0,
         **({"recoveryPoint": format_duration(summary.recovery_point_ms)} if summary.recovery_point_ms else {}),
         **({"bucketTime": bucket_time} if bucket_time else {}),

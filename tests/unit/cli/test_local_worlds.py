@@ -338,6 +338,7 @@ class TestInitListAndReset:
     [
         (["the bucket lacks the blocks after 7, up to 9: it is full"] * 2, True),
         (["the bucket lacks the blocks after 7, up to 9: it is full", "the bucket has all blocks up to 9"], False),
+        (["the backup is damaged: a segment is truncated", "the bucket has all blocks up to 9"], True),
         (["node aurora-0 stops at height 9"], False),
     ],
 )

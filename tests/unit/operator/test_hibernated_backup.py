@@ -18,11 +18,12 @@ from tests.unit.operator.test_instance import recreate
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 
-async def stopped(buckets: Buckets, *, saved: int) -> Harness:
+async def stopped(buckets: Buckets, *, saved: int, problem: str = "") -> Harness:
     """Return a World that was hibernated at height 9, whose bucket has the blocks up to ``saved``."""
     harness = await running(2, backup=BACKUP, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.height, harness.nodes.bucket_height = 9, 7
+    harness.nodes.bucket_problem = problem
     await harness.settle()
     assert harness.world["storage"]["bucketHeight"] == 7
     buckets.fill("new", harness, ("", saved))
@@ -57,6 +58,12 @@ async def test_blocks_of_another_instance_do_not_count(
     await harness.once()
     assert (harness.world["storage"]["bucketHeight"], harness.world["storage"]["bucketComplete"]) == (height, False)
     assert problem in harness.message("World", "aurora", "Degraded")
+
+
+async def test_hibernation_does_not_hide_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    problem = "the backup is damaged: a segment is truncated"
+    storage = (await stopped(Buckets(monkeypatch), saved=9, problem=problem)).world["storage"]
+    assert (storage["bucketComplete"], storage["bucketProblem"]) == (False, problem)
 
 
 async def test_blocks_missing_from_the_bucket_are_reported(
