@@ -125,7 +125,9 @@ class _Scan:
 
     async def run(self, last: ScanRecord, *, old_reads: int) -> ScanRecord:
         reader, archived = self._reader, self._ledger.retention.archived
-        recent = range(max(1, reader.snapshot_height), self._through + 1)
+        # A restore ignores the first snapshot, and starts at block 1 until there is a second one.
+        has_snapshot = reader.snapshot_height > self._ledger.genesis.parameters.snapshot_interval
+        recent = range(reader.snapshot_height if has_snapshot else 1, self._through + 1)
         needs_repair = self._through > 0 and bool(await reader.check_restore())
         suspects = await self._compare_listings(last)
         if self._through < archived:  # the bucket ends before the blocks that only it had

@@ -469,7 +469,9 @@ async def test_segments_start_with_the_upgrade_to_protocol_version_6(store: Memo
 
 
 def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
-    pages = [item["path"] for item in obstore.list(store).collect() if "/blocks/" in item["path"]]
+    """Return whether an index page or a confirmation names the block."""
+    paths = [item["path"] for item in obstore.list(store).collect()]
+    pages = [path for path in paths if ("/blocks/" in path or "/segments" in path) and not path.endswith(".gz")]
     return any(str(block_hash).encode() in bytes(store.get(page).bytes()) for page in pages)
 
 
