@@ -225,8 +225,10 @@ class InstanceGuard:
     def _rivals(self, peer: Claimant) -> list[TlsStream]:
         if instances.is_sibling(self.claim, peer):
             return []
-        streams = self.network.streams
-        return [streams[peer_id] for peer_id in instances.find_rivals(peer, [*map(self._claimant, streams.values())])]
+        # Skip inbound strangers early. They are never rivals, and this runs often for each stream that is held.
+        streams, peer_ids = self.network.streams, {peer.peer_id, *(item.peer_id for item in self.directory().members)}
+        connected = [self._claimant(item) for item in streams.values() if item.is_outbound or item.peer_id in peer_ids]
+        return [streams[peer_id] for peer_id in instances.find_rivals(peer, connected)]
 
     def _disconnect(self, is_unwanted: Callable[[Claimant], bool]) -> None:
         for stream in [*self.network.streams.values()]:

@@ -681,14 +681,14 @@ class TlsNetwork:
         stream.abort("the peer belongs to another instance")
 
     async def may_dial_libp2p(self, ip: str, port: int, *, peer_id: str, host_name: str) -> bool:
-        if self.guard is None:
-            return True
         query, connection = _ClaimQuery(self, expected_peer_id=peer_id), await _connect(ip, port)
         try:
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT_SECONDS / 2):
                 await _set_up_outbound(query, connection, host_name)
         except (AgentWorldError, OSError) as error:
             logger.debug("the query for the instance at %s has ended: %r", host_port(ip, port), error)
+        if self.guard is None:  # an observer has none until it has fetched the genesis
+            return not query.claim.id
         if not query.host:  # the address does not speak TLS
             self.guard.note_libp2p_peer(peer_id)
             return not self.claim.is_isolated

@@ -16,5 +16,8 @@ class OlderNetwork(TlsNetwork):
     async def _dial(self, _ip: str, _port: int, _peer_id: str, _host_name: str) -> str:
         raise PeerUnavailable("it has no TLS streams")
 
+    async def may_dial_libp2p(self, _ip: str, _port: int, **_names: str) -> bool:
+        return True
+
     async def _accept(self, connection: socket.socket) -> None:
         self.libp2p.accept(socket.socket(fileno=connection.detach()))

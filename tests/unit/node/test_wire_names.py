@@ -32,7 +32,7 @@ from agentworld_node.consensus import legacy_parts, outlines, recovery
 from agentworld_node.lease import handover
 from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
-from agentworld_node.network import lookup
+from agentworld_node.network import instance_guard, lookup
 from agentworld_node.network.interface import PeerRefused, PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
 from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, state_sync
@@ -63,6 +63,7 @@ def test_request_protocol_names_are_unchanged() -> None:
         genesis_check.COMPARE_GENESIS,
         recovery.GET_VOTES,
         clocks.GET_TIME,
+        instance_guard.PROVE_LIFE,
     ]
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
@@ -87,6 +88,7 @@ def test_request_protocol_names_are_unchanged() -> None:
         "/aw/rr/1.0.0/compare_genesis",
         "/aw/rr/1.0.0/get_votes",
         "/aw/rr/1.0.0/get_time",
+        "/aw/rr/1.0.0/prove_life",
     ]
 
 
