@@ -36,6 +36,11 @@ class BlobReader:
         name, other_name = (self._blob_name(content_hash, is_compressed=is_compressed) for is_compressed in order)
         raise damage or NotFound(f"object not found in the bucket, nor is {other_name}", field=name)
 
+    async def exists(self, content_hash: str) -> bool:
+        """Return whether a blob has an object in either form, without downloading it."""
+        name = compressed_blob_name(self._genesis_hash, content_hash)
+        return await self._store.exists(name) or await self._store.exists(blob_name(content_hash))
+
     async def has_compressed(self, content_hash: str, *, size: int) -> bool:
         """Return whether the compressed form of a blob with this size is intact."""
         try:

@@ -268,6 +268,10 @@ class BucketSource:
             return data
         return await self._separate_blobs.read(content_hash, limit=limit)
 
+    async def has_separate_blob(self, content_hash: str) -> bool:
+        """Return whether a blob has an object of its own, without downloading it."""
+        return await self._separate_blobs.exists(content_hash)
+
     # Documents that cannot be derived from the blocks.
 
     async def directories(self) -> list[Directory]:

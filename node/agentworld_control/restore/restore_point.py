@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
+from agentworld_client.bucket.ragged_end import find_ragged_end
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.key_backup import BackedUpKey, DecryptedBackup, KeyBackup, decrypt_backup
@@ -98,6 +99,9 @@ async def find_restore_point(
     is untrusted, so everything is verified by signatures that lead back to the genesis. Raise an AgentWorldError that
     explains what is missing or invalid. With ``has_other_keys``, a bucket without key backups is accepted.
     """
+    end_warnings = tuple[str, ...]()
+    if height is None:
+        height, end_warnings = await find_ragged_end(source)
     chain = await check_restorable(source, height=height)
     point = RestorePoint(
         height=chain.height,
@@ -105,7 +109,7 @@ async def find_restore_point(
         directory=chain.active,
         kept=None,
         revocations=chain.revocations,
-        ignored=chain.warnings,
+        ignored=(*end_warnings, *chain.warnings),
         history=chain.directories,
         committed=chain.committed,
     )

@@ -8,7 +8,7 @@ Not every store has conditional writes, so an append has three steps:
 3. Write a confirmation. From then on readers ignore a contradicting segment, and the blocks count as backed up.
 
 A confirmation is named after its first block, so the other nodes can read the next one without a listing. Nodes that
-write at once may end at different blocks of the same chain. A node that misses a confirmation therefore lists the page,
+write at once may end at different blocks of the same chain. A node therefore also looks after the ends of its rivals,
 and readers look past the last confirmation.
 """
 
@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 
 # A node that catches up confirms the segments of a page together.
 MAX_SEGMENTS_PER_HEAD = 16
+MAX_RIVALS = 3
 
 
 @dataclass(eq=False, kw_only=True)
@@ -51,6 +52,7 @@ class SegmentIndex(BucketIndex):
         self._has_marker = False
         self._seen_head: Head | None = None
         self._last_written = 0
+        self._rival_ends: list[int] = []
         # After a loss of the last segments, the confirmations up to this height do not prove that their blocks exist.
         self._lost_through = 0
 
@@ -83,22 +85,20 @@ class SegmentIndex(BucketIndex):
         """Learn the next blocks that another node has confirmed. More may follow them."""
         if self._seen_head is not None and not self._has_marker:
             return  # the next append replaces the lost marker
-        reader, first = self._new_reader(), self.tip + 1
-        head = await reader.confirmation(first)
-        if head is None and self.tip == self._last_written and not self.has_rival:
-            return  # a node that takes over from this one starts at that block
-        if head is None or first <= self._lost_through:
-            names = await reader.names(first)
-            head = await reader.head_on_page(first)
-            if head is not None:
-                self._compare(head.height, head.block_id)
-            if head is None or find_gaps(names, first, min(head.height, last_on_page(first))):
-                return
-            if head.height > last_on_page(first):  # only the marker of release 0.4.0 reaches beyond the page
-                await self.load()
-                return
-        if head.height > self.tip:
-            self._has_marker = True  # it is written before the first confirmation
+        if self.tip < self._lost_through:
+            return
+        reader = self._new_reader()
+        for end in dict.fromkeys([self.tip, *self._rival_ends]):
+            head = await reader.confirmation(end + 1)
+            while head is not None and head.height < self.tip:
+                head = await reader.confirmation(head.height + 1)
+            if head is not None and head.height > self.tip:
+                break
+        else:
+            is_sole_writer = self.tip == self._last_written > 0 and not self.has_rival
+            head = None if is_sole_writer else await reader.marker()  # a node of release 0.4.0 may have written
+        if head is not None and head.height > self.tip:
+            self._has_marker, self._rival_ends = True, []  # the marker is written before the first confirmation
             await self._adopt(head.height, head)
 
     async def is_superseded(self) -> bool:
@@ -158,7 +158,8 @@ class SegmentIndex(BucketIndex):
             message = f"the bucket accepted the object {name.relative_path} but does not list it"
             raise NotAvailable(message, field="spec.storage.objectStore", remedy="check the object store")
         await self._check_conflicts(names, name.last, confirmed=confirmed)
-        self.has_rival = any(other != name and other.last > confirmed for other in names)
+        self._rival_ends = [other.last for other in names if other != name and other.last > confirmed][:MAX_RIVALS]
+        self.has_rival = bool(self._rival_ends)
         if self._has_marker and await self._has_lost(confirmed, names):
             self.first_missing = 1  # until the scan has found out how much is lost
             self._suspect_loss()

@@ -239,9 +239,9 @@ class StateSync:
             offer = SnapshotOffer(await source.block(height), directory_ids)
             try:
                 return await self._start_from(*await self._verify_offer(offer))
-            except (NotFound, StateMismatch) as error:
+            except AgentWorldError as error:
                 # A copy of a live bucket may have blocks that are newer than its snapshots and directories.
-                if height <= step:
+                if height <= step or self.ledger.failure is not None:
                     raise
                 log.warning("trying an earlier snapshot than that of block %d in the bucket: %s", height, error)
                 height, step = height - step, 2 * step
