@@ -65,8 +65,8 @@ ENVIRONMENT = {
     "XDG_CACHE_HOME": "Base directory of the cache for compiled rules, which local nodes, commands and in-process"
     " worlds share. Default: `~/.cache`. The cache has up to 256 MiB, and may be deleted at any time.",
     "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY": (
-        "Bucket credentials for `restore` and `fork --bucket`, if no Secret is given with `--file`. Temporary"
-        " credentials (`AWS_SESSION_TOKEN`) are not supported."
+        "Bucket credentials for `restore`, `verify --bucket` and `fork --bucket`, if no Secret is given with `--file`."
+        " Temporary credentials also need `AWS_SESSION_TOKEN`."
     ),
     "AWS_ROLE_ARN, AWS_WEB_IDENTITY_TOKEN_FILE, AWS_ROLE_SESSION_NAME": (
         "Workload identity for the bucket. `restore` and `fork --bucket` use it if they find no access key."

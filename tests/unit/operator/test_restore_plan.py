@@ -128,6 +128,7 @@ async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup: Backu
         assert spec.storage.object_store.prefix.startswith(f"old/since-{height}-")
 
 
+@pytest.mark.slow
 async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
     others = [Ed25519Signer(bytes([key.seed[0] + 10]) * 32) for key in test_party.GOVERNANCE.values()]
     backup = Backup(monkeypatch, await test_party.founder(backup=BACKUP), others=others)

@@ -41,6 +41,7 @@ async def test_a_failed_bucket_does_not_hold_up_a_node_at_its_restore_point(
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0)
     ledger = Mock(height=1, block_hash=lambda _: None)
     bucket = Mock(
+        is_configured=True,
         request=AsyncMock(side_effect=[chain().bundles[1:2], None]),
         ownership=Mock(inherited_height=0, delays_votes=False),
         settings=settings_of(reached=reached, restored=RestoreSpec(height=restored)),
