@@ -34,7 +34,7 @@ async def ensure_routes(scope: WorldScope, genesis_hash: str) -> tuple[str, ...]
         if kind in desired and (taken := hosts_of(desired[kind]) & original_hosts):
             del desired[kind]
             problems.append(
-                f"this World is a copy, and has no {kind}, because its original serves {min(taken)}. Set another host in"
+                f"this World is a copy and has no {kind}, because its original serves {min(taken)}. Set another host in"
                 f" {ROUTE_FIELDS[kind]}. If the original is gone, remove the annotation {ORIGINAL_HOSTS} from ConfigMap"
                 f" {genesis_config(scope.world.name)}"
             )

@@ -52,6 +52,7 @@ async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert decrypted_backup(harness).keys["aurora-1"].signers.keys() == kept.keys["aurora-1"].signers.keys()
     assert "restored" not in settings(harness)
+    assert settings(harness)["instance"]["isRestored"]
     assert len(harness.events("FormerWorldAdopted")) == 1
 
 
