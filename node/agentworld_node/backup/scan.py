@@ -46,6 +46,8 @@ MAX_OLD_BYTES = 32 * 1024 * 1024
 MAX_RECENT_READS = 1024
 """The reads of the blocks since the latest snapshot. Any further ones count as old blocks."""
 MAX_RECENT_BYTES = 256 * 1024 * 1024
+MAX_SCANS_PER_FOLDER = 4
+_FIRST_FOLDER = secrets.randbits(32)
 MAX_DAMAGED_RANGES = 16
 MAX_MESSAGE_LENGTH = 900
 
@@ -203,7 +205,11 @@ class _Scan:
             return []
         span = PAGES_PER_FOLDER * last_on_page(1)
         folders = range(1, max(1, self._through) + 1, span)
-        heights = [folders[-1], folders[last.count % len(folders)], *(item.start for item in last.damaged)]
+        heights = [folders[-1], *(item.start for item in last.damaged)]
+        # Listings are the main cost of a scan, so the nodes share the older folders.
+        turn, pause = divmod(last.count, min(MAX_SCANS_PER_FOLDER, len(self._ledger.next_directory().members)))
+        if not pause:
+            heights.append(folders[(_FIRST_FOLDER + turn) % len(folders)])
         missing, empty = list[range](), list[range]()
         for first in sorted({height - (height - 1) % span for height in (*heights, index.first_missing) if height}):
             folder = f"{self._ledger.genesis_hash}/{segment_folder(first).rpartition('/')[0]}"
