@@ -23,7 +23,7 @@ from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.restore import build_resumed_manifests
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator import test_party
-from tests.unit.operator.buckets import BACKUP, OLD, Buckets
+from tests.unit.operator.buckets import BACKUP, IDENTITY, OLD, SECRETS, Buckets, put_secret
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 from tests.unit.operator.test_restore_forgery import GOVERNANCE, manifest
@@ -138,3 +138,44 @@ async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(mon
         assert plan.keys.key_ids == backup.keys.key_ids
     with pytest.raises(AgentWorldError, match="cannot roll back"):
         await backup.plan(height=3)
+
+
+async def restore_in_cluster(backup: Backup, *, epoch: int, **spec: Any) -> Harness:
+    """Restore the world with ``spec.restore``, and assert that it becomes healthy."""
+    harness, nodes = Harness(), backup.original.nodes
+    harness.nodes.document, harness.nodes.chain, harness.nodes.height = nodes.document, nodes.chain[:epoch], 6
+    for name, entries in SECRETS.items():
+        put_secret(harness, name, entries)
+    spec |= {"storage": {"objectStore": OLD}, "backup": BACKUP, "restore": {"identityRef": IDENTITY}}
+    harness.apply("World", "aurora", **spec)
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
+    held = decrypted_backup(harness).key_ids
+    assert all(any(key.key_id in held for key in member.keys) for member in harness.nodes.chain[-1].members)
+    return harness
+
+
+@pytest.mark.slow
+async def test_a_replaced_governance_key_hands_over_again_after_a_rollback(backup: Backup) -> None:
+    original, governance = backup.original, {"keys": ["successor"]}
+    original.now_ms += 1000
+    original.apply("MembershipKey", "successor", world="aurora", purpose="Governance")
+    original.apply("World", "aurora", governance=governance)
+    await original.settle()
+    backup.buckets.fill("old", original, ("", 6))
+    restored = await restore_in_cluster(backup, epoch=1, validators={"replicas": 2}, governance=governance)
+    assert restored.nodes.chain[-1].governance == original.nodes.chain[-1].governance
+
+
+@pytest.mark.slow
+async def test_an_outdated_key_backup_does_not_bring_back_a_retired_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    original = await running(4, backup=BACKUP)
+    outdated = decrypted_backup(original)
+    original.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
+    await original.settle()
+    original.now_ms += 90_000_000  # Let the overlap pass, so that the old key is retired.
+    await original.settle()
+    backup = Backup(monkeypatch, original, epoch=3)
+    backup.replace_keys(outdated)
+    restored = await restore_in_cluster(backup, epoch=3, validators={"replicas": 4})
+    assert outdated.keys["aurora-1"].ring.active_key_id not in trusted_key_ids(restored.nodes.chain[-1])
