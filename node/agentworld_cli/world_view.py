@@ -18,6 +18,7 @@ from rich.text import Text
 from agentworld_cli.formats import print_json
 from agentworld_cli.local_worlds import world_arguments
 from agentworld_cli.output import console, print_pairs, rows_text
+from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.manifests.fields import format_duration
@@ -194,7 +195,7 @@ def print_world(state: WorldState) -> None:
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations
         ]
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
-    if bucket_height := state.storage.bucket_height:
+    if (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in state.storage.bucket_problem:
         recovery_point_ms = state.storage.recovery_point_ms
         suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
         console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}{suffix}")
