@@ -110,7 +110,7 @@ long: export CLUSTER_PROVIDER = local
 long: export CLUSTER_BUILD = source
 long: ## The tests that `make test-all` leaves out: a crash at every write, many seeds, faults on Kubernetes
 	@$(CLUSTER) check
-	@$(MAKE) setup
+	@$(MAKE) setup minio
 	@hack/stages --early cluster-build \
 	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
 	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build "compat chart LONG=1" \
@@ -282,6 +282,10 @@ kubernetes-tools: setup ## Install kube-apiserver, etcd and helm for the tests, 
 .PHONY: old-sqlite
 old-sqlite: ## Install the oldest supported SQLite for the tests, if micromamba is available
 	@hack/old-sqlite
+
+.PHONY: minio
+minio: ## Install MinIO for the long backup tests, if micromamba is available
+	@hack/minio
 
 .PHONY: screenshot
 screenshot: setup ## Take the screenshots of the README and the manual again; needs Chromium

@@ -1,4 +1,4 @@
-"""A local S3-compatible server (rclone) for tests, and the manifests and settings of a world that uses it."""
+"""A local S3-compatible server (rclone or MinIO), and the manifests and settings of a world that uses it."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from tests.waiting import until, wait_until
 
 WORLD_DIR = "buckets/worlds/games/aurora"
 """The place of the world's objects in the server's directory."""
+MINIO_DIR = Path(__file__).parents[2] / "build" / "minio"
 KEY_ID, KEY = "worlds-key-id", "worlds-secret-key"
 RECIPIENT = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"
 """An age public key whose private key was discarded."""
@@ -82,8 +83,39 @@ def serving(folder: Path, port: int, *, host: str = "127.0.0.1") -> Iterator[Non
     (folder / "buckets" / "worlds").mkdir(parents=True, exist_ok=True)
     command = [Path(sysconfig.get_path("scripts")) / "rclone", "serve", "s3", "--addr", f"{host}:{port}"]
     environment = {"RCLONE_AUTH_KEY": f'"{KEY_ID},{KEY}"', "RCLONE_CONFIG": ""}
+    with _running([*command, folder / "buckets"], environment, folder=folder, host=host, port=port):
+        yield
+
+
+@contextmanager
+def serving_minio(folder: Path, port: int) -> Iterator[None]:
+    """Start MinIO instead, whose bucket keeps all versions under a compliance lock. Its objects are not plain files."""
+    environment = {
+        "HOME": str(folder),
+        "MINIO_ROOT_USER": KEY_ID,
+        "MINIO_ROOT_PASSWORD": KEY,
+        "MINIO_UPDATE": "off",
+        "MINIO_BROWSER": "off",
+        "MC_UPDATE": "off",
+        "MC_HOST_test": f"http://{KEY_ID}:{KEY}@127.0.0.1:{port}",
+    }
+
+    def succeeds(words: str) -> bool:
+        return (
+            subprocess.run([MINIO_DIR / "mc", *words.split()], env=environment, timeout=60, check=False).returncode == 0
+        )
+
+    command = [MINIO_DIR / "minio", "server", "--address", f"127.0.0.1:{port}", folder / "minio"]
+    with _running(command, environment, folder=folder, host="127.0.0.1", port=port):
+        wait_until(lambda: succeeds("mb --ignore-existing --with-lock test/worlds"), "MinIO has the bucket")
+        assert succeeds("retention set --default compliance 1d test/worlds")
+        yield
+
+
+@contextmanager
+def _running(command: list[Any], environment: dict[str, str], *, folder: Path, host: str, port: int) -> Iterator[None]:
     with (folder / "server.log").open("ab") as out:
-        server = subprocess.Popen([*command, folder / "buckets"], env=environment, stdout=out, stderr=out)
+        server = subprocess.Popen(command, env=environment, stdout=out, stderr=out)
 
     def is_listening() -> bool:
         assert server.poll() is None, (folder / "server.log").read_text()
