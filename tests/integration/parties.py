@@ -1,7 +1,7 @@
 """Scenario: parties on separate hosts run a shared world, using only the documented commands.
 
 The hosts are network namespaces. ``python -m tests.integration.parties FOLDER [SECONDS]`` keeps one party offline for
-that many seconds.
+that many seconds, and also replaces an unreachable party by its copy.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -285,7 +286,32 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 
 
-async def run_two_parties(folder: Path) -> None:
+async def start_copy(original: Host, spare: Host) -> None:
+    """Copy the directory of an idle party to another host, and start it there."""
+    shutil.rmtree(spare.home.folder.parent, ignore_errors=True)
+    spare.home.folder.parent.mkdir()
+    # The running original replaces its status and lease files, so their temporary files can vanish during the copy.
+    ignored = shutil.ignore_patterns(".*", "*.sock", "*.json.[0-9]*")
+    shutil.copytree(original.home.folder, spare.home.folder.with_name(original.name), ignore=ignored)
+    await spare.does("up", "--detach")
+
+
+async def replace_and_return(world: World, witness: Host, original: Host, spare: Host) -> None:
+    """Recover a party whose host is cut off but keeps running, and then let the original take its place again."""
+    run("ip", "link", "set", f"to-{original.name}", "nomaster")
+    await start_copy(original, spare)
+    await original.tries("submit", "--agent", "unheard", "agent.register", '{"position": [0, 0]}')
+    await world.act(spare, witness)
+    say("a copy has replaced an unreachable party")
+    run("ip", "link", "set", f"to-{original.name}", "master", "hub")
+    await original.when(lambda state: "has taken its place" in "".join(state["problems"]), "it is refused")
+    await world.act(spare)
+    await spare.does("down")
+    await world.act(witness, original)
+    say("the original is back")
+
+
+async def run_two_parties(folder: Path, *, with_recovery: bool) -> None:
     """Run a world of two parties, one of which is behind NAT and has no public address."""
     world = World(folder, ("fay", "gus"), first=20)
     fay, gus = world.hosts
@@ -293,8 +319,19 @@ async def run_two_parties(folder: Path) -> None:
     await world.found(fay, gus)
     for host in world.hosts:
         await host.when(lambda state: state["voting"] == 2 and state["settled"], "both vote")
-    await world.act(fay, gus)
+    await world.act(fay)
+    await gus.catches_up_with(fay)
+    spare = Host("spare", 22, folder)
+    await start_copy(gus, spare)
+    await spare.when(lambda state: "the original world is alive" in "".join(state["problems"]), "the copy stays apart")
+    await world.act(gus)
+    assert (await spare.does("status"))["head"]["height"] < (await gus.does("status"))["head"]["height"]
+    await spare.does("down")
+    say("a drill has stayed apart")
+    if with_recovery:
+        await replace_and_return(world, fay, gus, spare)
     for host in world.hosts:
+        assert not (await host.does("status"))["evidence"]
         await host.does("down")
     say("two friends have a world")
 
@@ -302,7 +339,7 @@ async def run_two_parties(folder: Path) -> None:
 def main(folder: Path, away_seconds: float) -> None:
     open_network()
     try:
-        asyncio.run(run_two_parties(folder))
+        asyncio.run(run_two_parties(folder, with_recovery=away_seconds > 0))
         asyncio.run(run_five_parties(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
     except BaseException:
         for log in sorted(

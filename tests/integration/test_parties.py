@@ -11,10 +11,11 @@ from tests.integration.blackbox import isolation
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.parametrize("away_seconds", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_parties_found_a_world_admit_a_new_party_and_expel_an_equivocator(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, away_seconds: int
 ) -> None:
     if missing := isolation.prepare():
         pytest.skip(missing)
     monkeypatch.chdir(ROOT)
-    assert isolation.run_inside("tests.integration.parties", [str(tmp_path)]) == 0
+    assert isolation.run_inside("tests.integration.parties", [str(tmp_path), str(away_seconds)]) == 0
