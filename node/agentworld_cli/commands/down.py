@@ -36,7 +36,7 @@ async def down(
     if not await stop_world(world_dir):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
     if bucket_problem := _incomplete_backup_warning(log_sizes):
-        message = f"{message}\nkeep the data directory: {bucket_problem}"
+        message = f"{message}\nkeep the data directory if you need its blocks: {bucket_problem}"
     return Answer(
         {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}, lambda: print_line(message)
     )
