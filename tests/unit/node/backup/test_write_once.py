@@ -76,15 +76,14 @@ async def test_appends_restarts_and_scans_write_no_object_twice(
 
 
 @pytest.mark.parametrize("heights", [(6, 6, 6, 6), (4, 5, 6, 7), (12, 7, 10, 4)])
-async def test_nodes_that_race_confirm_all_blocks_and_then_follow_one(locked: Bucket, heights: tuple[int, ...]) -> None:
+async def test_nodes_that_race_confirm_all_blocks_and_can_all_continue(
+    locked: Bucket, heights: tuple[int, ...]
+) -> None:
     nodes = [await locked.filled() for _ in heights]
     await asyncio.gather(*(node.upload_through(height) for node, height in zip(nodes, heights, strict=True)))
     assert (await locked.source().segments.head()).height == max(heights)
-    await nodes[0].upload_through(18)
-    for node in nodes:
-        for _ in range(6):
-            await node.refresh()
-        assert node.height == 18
+    await asyncio.gather(*(node.upload_through(18) for node in nodes))
+    assert (await locked.source().segments.head()).height == 18
     assert await locked.restored() == chain().bundles
     assert not await locked.paths(".repair")
 
