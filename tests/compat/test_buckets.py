@@ -82,5 +82,5 @@ async def test_bucket_is_restored_and_continued_with_segments(recording: Path, t
     for segment in segments:
         segment.write_bytes(segment.read_bytes()[:-40])
     with serving(tmp_path, port):
-        assert head_of(await run("verify", "--to", last["height"])) == head_of(last)
+        assert head_of(await run("verify", "--to", last["height"], "-i", tmp_path / "identity.txt")) == head_of(last)
         assert head_of(await restore("earlier", "--height", earlier["height"])) == head_of(earlier)

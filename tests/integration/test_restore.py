@@ -59,6 +59,7 @@ async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatc
             words = ["restore", place, "-f", str(tmp_path / "s3.yaml"), "--data", str(local.data), "-o", "json"]
             verified = await run_cli("verify", place, "-f", str(tmp_path / "s3.yaml"), "-o", "json")
             assert json.loads(verified.stdout)["block_hash"] == head["block_hash"]
+            assert "--identity" in verified.stderr
             refused = await run_cli(*words)
             assert "no World manifest" in refused.stderr
             assert not local.data.exists()
@@ -99,7 +100,9 @@ async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPat
     """Check that an in-process fork from the bucket has the same state as one from the data directory."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", KEY)
-    monkeypatch.delenv("AWS_SESSION_TOKEN", raising=False)
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "temporary")
+    for name in ("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"):
+        monkeypatch.delenv(name, raising=False)
     future = await asyncio.to_thread(World.from_source, bucket, bucket=True, height=5)
     assert future.state_root == (await asyncio.to_thread(World.from_source, folder, height=5)).state_root
     assert future.agent("agent-0").act("agent.move", to=[1, 2]).height == 1
