@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import contextlib
 import json
 import logging
 import signal
@@ -43,8 +42,7 @@ async def wait_for_own_settings(config: NodeConfig, progress: StartupProgress) -
     log.warning(WAITING)
     while not stopping.is_set() and not _is_here(settings.content.place):
         progress.report(WAITING)
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(stopping.wait(), POLL_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
         settings.reload()
     loop.remove_signal_handler(signal.SIGTERM)
     progress.report(next_task)
@@ -62,4 +60,4 @@ def _is_here(place: Place) -> bool:
         return True  # an operator before 0.5.0 has created this pod or its template
     except (OSError, ValueError, LookupError, TypeError) as error:
         message = f"cannot be read as a ServiceAccount token: {error}"
-        raise InvalidField(message, field="place.tokenFile", value=place.token_file, remedy="delete the pod") from error
+        raise InvalidField(message, field="place.tokenFile", value=place.token_file, remedy="restart the pod") from error

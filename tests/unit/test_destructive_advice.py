@@ -103,6 +103,8 @@ CASES = {
 HARMLESS = (
     "Cannot overwrite attribute",  # Python's own wording, about a class
     "cannot delete field",
+    "the bucket refuses to overwrite",
+    "allow the credentials to overwrite",  # nodes replace only damaged objects, and only extend an index page
     "manifest at {len(self.changes.patch)}",
     "will be reset.",  # a confirmation prompt
     "which one party cannot reset",

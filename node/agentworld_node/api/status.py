@@ -60,8 +60,8 @@ class StatusReporter:
         writer, term = node.writer()
         reason, snapshot = node.not_ready(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
-        # A problem with the bucket that the world was restored from matters only while data is still missing.
         bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
+        # A problem with the bucket that the world was restored from matters only while data is still missing.
         restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
             world_id=chain.world_id,

@@ -57,7 +57,7 @@ _WAITING = (
     "the first backup of this restored world begins after three minutes, unless the original world is still running"
 )
 _NO_BACKUP = (
-    '{cause}, so this copy has no backup; delete the copy after the drill. To keep it instead, see "Separate two'
+    '{cause}, so this copy has no backup; stop it after the drill. To keep it instead, see "Separate two'
     ' copies" in docs/operations/backup-and-restore.md'
 )
 _REPLACED = (

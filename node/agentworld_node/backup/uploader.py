@@ -272,6 +272,8 @@ class BucketUploader(BucketReader):
             log.warning("%s", self.damage)
         if self.height >= newest:
             log.info("the bucket has all blocks up to %d", newest)
+        elif self.ownership.blocker:
+            log.warning("the bucket lacks any blocks that were committed here: %s", self.ownership.blocker)
         else:
             log.warning(
                 "the bucket lacks the blocks after %d, up to %d: %s", self.height, newest, failure or self.lag_reason
