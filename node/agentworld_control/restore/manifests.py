@@ -40,7 +40,7 @@ def complete_manifests(
             raise InvalidField("no World manifest was found", field="--file", remedy=f"{remedy} instead")
         added.append(_build_world(point, genesis))
     topology = _plan_topology(declared, added)
-    _check_same_world(topology, genesis, is_past=point.is_past)
+    _check_same_world(topology, genesis)
     if point.opened:
         directory = restrict_to_party(point.committed or point.directory, topology.party)
         missing = build_missing_manifests(point.opened, directory, topology)
@@ -90,7 +90,7 @@ def _plan_topology(declared: Sequence[Resource], added: Sequence[Mapping[str, An
     return plan_world(world, validators, [item for item in resources if isinstance(item, MembershipKey)])
 
 
-def _check_same_world(topology: Topology, genesis: Genesis, *, is_past: bool) -> None:
+def _check_same_world(topology: Topology, genesis: Genesis) -> None:
     spec = topology.world.spec
     if spec.world_id != genesis.world_id:
         message, remedy = "does not match the world in the bucket", f"use {genesis.world_id}"
@@ -103,5 +103,3 @@ def _check_same_world(topology: Topology, genesis: Genesis, *, is_past: bool) ->
         remedy = f"set it to {genesis_hash(genesis)}, and name the World after your party"
         raise InvalidField("is required for a party of a shared world", field="spec.join.genesisHash", remedy=remedy)
     check_shared_genesis(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
-    if is_past:
-        raise InvalidField("a single party cannot roll back a shared world", field="--height", remedy="omit it")

@@ -84,6 +84,8 @@ async def plan_restore(
     if key_copy is not None:
         point = dataclasses.replace(point, opened=(*point.opened, key_copy))
     manifests, topology, warnings = complete_manifests(point, genesis, declared)
+    if topology.party and height is not None and point.is_past:
+        raise InvalidField("a single party cannot roll back a shared world", field="--height", remedy="omit it")
     # Without any record of the keys, their holders may still have them. The world then waits for their signatures.
     may_wait = new_keys and identity is None and key_copy is None
     if not topology.party and (point.opened or has_other_keys) and not may_wait:

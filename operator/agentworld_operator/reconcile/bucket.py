@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
 from agentworld_client.bucket.owners import Owners, read_owners
-from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
 from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.plan import plan_restore
+from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry
@@ -184,16 +184,15 @@ class _RestorePointSearch:
         with self.access.open(source_bucket, _STORE_FIELD if source_bucket == own_bucket else _FROM_FIELD) as store:
             genesis_hash = await find_genesis(store, declared_hash(self.world) or None)
             source = BucketSource(store, genesis_hash)
-            if source_bucket == own_bucket and restore.height in (None, await source.last_height()):
+            point = await find_restore_point(source, height=restore.height, identity=None)
+            if source_bucket == own_bucket and not point.is_past:
                 return await self._plan(source, user_keys, height=restore.height)
-            point = await check_restorable(source, height=restore.height)
         own_ids = await self._read_own_ids(genesis_hash, point.height)
         with self.access.open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             source_ids = {height: await source.block_id(height) for height in own_ids}
             if not _has_own_continuation(own_ids, source_ids, point.height):
-                past = RestoreSpec(from_=source_bucket, height=point.height)
-                return await self._plan(source, user_keys, height=point.height, past=past)
+                return await self._plan(source, user_keys, height=restore.height, origin=source_bucket)
         # The world was restored from this point before, has committed blocks since, and has been lost again.
         with self.access.open(own_bucket or source_bucket, _STORE_FIELD) as store:
             return await self._plan(BucketSource(store, genesis_hash), user_keys, height=None)
@@ -219,7 +218,7 @@ class _RestorePointSearch:
         user_keys: Mapping[str, Ed25519Signer],
         *,
         height: int | None,
-        past: RestoreSpec | None = None,
+        origin: ObjectStoreSpec | None = None,
     ) -> RestoreHandoff:
         identity = None
         if self.restore.identity_ref is not None:
@@ -236,7 +235,7 @@ class _RestorePointSearch:
         )
         for warning in plan.warnings:
             log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
-        return plan.build_handoff(past)
+        return plan.build_handoff(origin and RestoreSpec(from_=origin, height=plan.point.height))
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:

@@ -12,6 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
+from agentworld_control.restore import restore_point
 from agentworld_core.codec import decode
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Directory
@@ -54,6 +55,19 @@ async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
     assert "restored" not in settings(harness)
     assert settings(harness)["instance"]["isRestored"]
     assert len(harness.events("FormerWorldAdopted")) == 1
+
+
+async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(
+    buckets: Buckets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before, harness, _, _ = await lost_world()
+    buckets.fill("old", before, ("", 8))
+    monkeypatch.setattr(restore_point, "find_ragged_end", lambda _: asyncio.sleep(0, (6, ("block 7 is incomplete",))))
+    apply(harness, identityRef=IDENTITY)
+    assert "use another prefix" in await refusal(harness)
+    apply(harness, NEW, identityRef=IDENTITY, **{"from": OLD})
+    await harness.settle()
+    assert settings(harness)["restored"]["height"] == 6
 
 
 async def test_restore_times_out_if_the_bucket_does_not_respond(
