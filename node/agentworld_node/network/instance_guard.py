@@ -13,7 +13,6 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.files import write_atomically
@@ -28,10 +27,8 @@ from agentworld_core.membership.parties import address_of, party_of, party_of_id
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Instance
 from agentworld_node.network.interface import Peer, PeerUnavailable
+from agentworld_node.network.tls import TlsNetwork, TlsStream
 from agentworld_node.util.aio import sleep_aligned
-
-if TYPE_CHECKING:
-    from agentworld_node.network.tls import TlsNetwork, TlsStream
 
 logger = logging.getLogger(__name__)
 

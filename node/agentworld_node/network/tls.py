@@ -30,7 +30,7 @@ import secrets
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Hashable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import reason_of, remedy_of
@@ -84,7 +84,6 @@ from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, PING_AFTER_SE
 from agentworld_node.util.aio import sleep_aligned
 
 if TYPE_CHECKING:
-    from agentworld_node.network.instance_guard import InstanceGuard
     from agentworld_node.network.libp2p import Libp2pAdapter
 
 logger = logging.getLogger(__name__)
@@ -112,6 +111,21 @@ class NetworkConfig:
     listen_host: str = "127.0.0.1"
     listen_port: int = 0
     announce: tuple[str, ...] = ()
+
+
+class StreamGuard(Protocol):
+    """Decides which streams may finish their setup. ``InstanceGuard`` implements and documents the methods."""
+
+    claim: Claim
+
+    def own_addresses(self) -> list[Peer]: ...
+    def accepts(self, stream: TlsStream) -> bool: ...
+    async def vet(self, stream: TlsStream) -> bytes | None: ...
+    def note_accepted(self, stream: TlsStream) -> None: ...
+    def note_closed(self, stream: TlsStream) -> None: ...
+    def note_all_clear(self, stream: TlsStream) -> None: ...
+    def note_objection(self, stream: TlsStream, sign: bytes) -> None: ...
+    def note_libp2p_peer(self, peer_id: str) -> None: ...
 
 
 class TlsStream(Stream):
@@ -341,7 +355,7 @@ class TlsStream(Stream):
         if self._has_topics:
             self._complete_setup()
 
-    async def _vet(self, guard: InstanceGuard) -> None:
+    async def _vet(self, guard: StreamGuard) -> None:
         sign_of_life = await guard.vet(self)
         if sign_of_life is None:
             self._advance_setup()
@@ -436,7 +450,7 @@ class TlsNetwork:
         self.envelopes = EnvelopeCodec(self.identity, payload_bytes=self.limits.publish_bytes)
         self.streams: dict[str, TlsStream] = {}
         self.libp2p: Libp2pAdapter | None = None
-        self.guard: InstanceGuard | None = None
+        self.guard: StreamGuard | None = None
         self.known_peers: frozenset[str] = frozenset()
         self.discovery = Lookup(self, lambda: self.libp2p)
         self._context, self.certificate = create_server_context()
