@@ -15,7 +15,7 @@ import pytest
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5
-from tests.integration.buckets import SECRET, object_store, serving, write_manifests
+from tests.integration.buckets import SECRET, object_store, serving, skip_takeover_wait, write_manifests
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify
 
 SEGMENTS = "**/segments/**/*.gz"
@@ -60,6 +60,7 @@ async def test_bucket_is_restored_and_continued_with_segments(recording: Path, t
         async with LocalWorld(tmp_path, resource("World", "aurora", **spec), SECRET) as local:
             assert head_of(await restore("world")) == head_of(last)
             local.write(resource("World", "aurora", **spec, governance={"rules": 6}), SECRET)
+            await skip_takeover_wait(local.data, last["genesis_hash"], port=port)
             await local.up()
             actors = agents(1)
             async with local.client() as client:

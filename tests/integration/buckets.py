@@ -13,10 +13,15 @@ from typing import Any
 
 import yaml
 
+from agentworld_client.bucket.object_store import open_store
+from agentworld_client.bucket.owners import OWNER, Record
+from agentworld_core.manifests.fields import read_spec
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.config_files import SettingsFile, read_settings
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_supervisor.instance import claim_instance
 from tests.waiting import until, wait_until
 
 WORLD_DIR = "buckets/worlds/games/aurora"
@@ -63,6 +68,14 @@ def create_uploader(ledger: Ledger, secrets_dir: Path, *, port: int) -> BucketUp
     uploader = BucketUploader(ledger=ledger, settings=settings)
     ledger.on_commit(uploader.committed)
     return uploader
+
+
+async def skip_takeover_wait(world_dir: Path, genesis_hash: str, *, port: int) -> None:
+    """Make a restored world the owner of its backup. test_restore_drill.py waits the three minutes instead."""
+    record = Record(kind=OWNER, party="", instance_id=claim_instance(world_dir, "").id, term=100)
+    spec = read_spec(ObjectStoreSpec, object_store(port))
+    with open_store(spec, lambda entry: SECRET["stringData"][entry.key].encode(), "aurora") as store:
+        await store.put(record.path(genesis_hash), b"x")
 
 
 async def run_until_complete(uploader: BucketUploader) -> None:
