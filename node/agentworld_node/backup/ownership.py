@@ -99,6 +99,8 @@ class BucketOwnership:
     bucket: BucketReader
     connect: Callable[[ObjectStoreSpec], contextlib.AbstractContextManager[ObjectStore]]
     use_checksums: Callable[[ObjectStoreSpec], None]
+    has_met_original: Callable[[], bool] = bool
+    """Returns whether the original has shown in the peer network that it is alive."""
 
     def __post_init__(self) -> None:
         self._ledger = self.bucket.ledger
@@ -265,6 +267,10 @@ class BucketOwnership:
 
     async def _advance_claim(self, store: ObjectStore, view: _View, *, elapsed: float) -> None:
         instance = view.instance
+        if self.has_met_original():
+            # The original may be unable to object itself, and this copy will never get another block.
+            await self._write(store, view, OBJECTION)
+            return
         if instance.id not in view.owners.instance_ids(CLAIM, instance.party):
             view.has_signaled = False
             await self._write(store, view, CLAIM, height=view.inherited_height or 0)

@@ -50,6 +50,7 @@ class Site:
             failure=None,
             write_problem=None,
             backup_standing="",
+            backup_scan="",
             block_hash=lambda _: None,
         )
         self.ledger.save_backup_standing = AsyncMock(
@@ -210,6 +211,15 @@ async def test_parties_share_a_bucket_and_each_defends_its_part(drill: Drill) ->
         ada.ownership.note_upload_by_peer()
         await drill.run(30, ada, bo, copy)
     assert [await site.may_write() for site in (ada, bo, copy)] == [True, True, False]
+
+
+async def test_party_that_has_met_its_original_leaves_the_backup_to_the_real_recovery(drill: Drill) -> None:
+    await drill.original()  # it is lost before it finds the claim
+    copy, its_peer, recovered = drill.site(COPY), drill.site(COPY), drill.site(OTHER_COPY)
+    await drill.run(20, copy, its_peer)
+    copy.ownership.has_met_original = lambda: True
+    await drill.run(400, its_peer, copy, recovered)
+    assert [await site.may_write() for site in (copy, its_peer, recovered)] == [False, False, True]
 
 
 async def test_busy_world_spends_one_download_a_minute(drill: Drill) -> None:
