@@ -15,6 +15,7 @@ def minio(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.skip("MinIO is not installed; install micromamba, then run `make minio`")
     for module in (test_object_store, test_pruning, test_restore):
         monkeypatch.setattr(module, "serving", buckets.serving_minio)
+    monkeypatch.setattr(test_restore, "SESSION_TOKEN", "")  # unlike rclone, MinIO rejects an invented one
 
 
 port = test_object_store.port

@@ -30,6 +30,8 @@ from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world
 from tests.unit.operator.fake_kube import FakeKube
 
+SESSION_TOKEN = "temporary"
+
 
 async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     port, identity = free_port(), pyrage.x25519.Identity.generate()
@@ -100,7 +102,7 @@ async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPat
     """Check that an in-process fork from the bucket has the same state as one from the data directory."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", KEY)
-    monkeypatch.setenv("AWS_SESSION_TOKEN", "temporary")
+    monkeypatch.setenv("AWS_SESSION_TOKEN", SESSION_TOKEN)
     for name in ("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"):
         monkeypatch.delenv(name, raising=False)
     future = await asyncio.to_thread(World.from_source, bucket, bucket=True, height=5)
