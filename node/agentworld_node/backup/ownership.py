@@ -187,8 +187,13 @@ class BucketOwnership:
             age = max(time.monotonic() - view.looked_at, (unix_ms() - view.looked_ms) / 1000)
             is_outdated = age > PERMIT_SECONDS or view.needs_listing or self._lacks_record(view)
             if is_outdated and view.standing in (None, Standing.OWNER):
-                with self.connect(spec) as store:
-                    await self._look(store, view)
+                try:
+                    with self.connect(spec) as store:
+                        await self._look(store, view)
+                except AgentWorldError as error:
+                    if self.standing is not Standing.CANDIDATE or self._ledger.failure is not None:
+                        raise
+                    view.error = str(error)  # a failed claim must not suspend the reads of the inherited blocks
         if view.standing is not Standing.OWNER:
             raise NotOwner(self.blocker)
 

@@ -222,6 +222,17 @@ async def test_party_that_has_met_its_original_leaves_the_backup_to_the_real_rec
     assert [await site.may_write() for site in (copy, its_peer, recovered)] == [False, False, True]
 
 
+async def test_denied_claim_is_not_a_failed_upload_that_would_suspend_reads(drill: Drill) -> None:
+    async def deny_writes(method: str, _name: str) -> None:
+        if method == "put":
+            raise NotAvailable("denied access")
+
+    copy = drill.site(COPY)
+    copy.before_request = deny_writes
+    assert not await copy.may_write()
+    assert copy.ownership.problem == "denied access"
+
+
 async def test_busy_world_spends_one_download_a_minute(drill: Drill) -> None:
     writer, follower = await drill.original(), await drill.original()
     writer.before_request = follower.before_request = requests = AsyncMock()
