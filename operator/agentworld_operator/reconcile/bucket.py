@@ -235,7 +235,7 @@ class _RestorePointSearch:
         )
         for warning in plan.warnings:
             log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
-        return plan.build_handoff(origin and RestoreSpec(from_=origin, height=plan.point.height))
+        return plan.build_handoff(None if origin is None else RestoreSpec(from_=origin, height=plan.point.height))
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
