@@ -31,13 +31,26 @@ from agentworld_operator.plan.pod_state import (
     read_pod_state,
     rejects_access_file,
     relevant_statuses,
+    requests_of,
 )
 from agentworld_operator.plan.pods import EXTRA_VOLUME_PREFIX, image_of
-from agentworld_operator.resources.objects import TEMPLATE_HASH, Object, annotation, metadata, name_of
+from agentworld_operator.resources.objects import (
+    REQUESTED_IMAGE,
+    REQUESTED_RESOURCES,
+    TEMPLATE_HASH,
+    Object,
+    annotation,
+    metadata,
+    name_of,
+    uid_of,
+)
 
 COMPONENT = "canary"
 TRIED_AT = "agentworld.dev/tried-at"
 """The annotation with a canary's creation time, in Unix milliseconds by the operator's clock."""
+
+PROBED_POD = "agentworld.dev/probed-pod"
+"""The annotation on a probe with the UID of the unschedulable pod that it was created for."""
 
 RESULT_TTL_MS = 600_000
 """How long the result of a canary is valid, counted from its creation. Machines and registries change over time."""
@@ -74,14 +87,15 @@ def canary_pod(
         # The keys with this prefix identify the validator, for which the canary must not be mistaken.
         shared = {key: value for key, value in desired["metadata"][field].items() if not key.startswith(f"{GROUP}/")}
         meta[field] = shared | meta[field]
-    meta["annotations"] |= {TEMPLATE_HASH: annotation(desired, TEMPLATE_HASH), TRIED_AT: str(now_ms)}
+    meta["annotations"] |= {key: annotation(desired, key) for key in (TEMPLATE_HASH, REQUESTED_IMAGE)}
+    meta["annotations"][TRIED_AT] = str(now_ms)
     copied_fields = ("name", "image", "imagePullPolicy", "terminationMessagePolicy", "securityContext")
     environment = [item for item in container["env"] if item["name"] != REQUIRED_FORMAT_VARIABLE]
     if data_format:
         environment.append({"name": REQUIRED_FORMAT_VARIABLE, "value": str(data_format)})
     resources = container["resources"]
     if not full_resources:
-        resources = _additional_resources(main_container(running).get("resources") or {}, resources)
+        resources = _additional_resources(running, resources)
     # Mount the template's volumes, so that a missing ConfigMap or Secret stops the canary instead of the validator.
     mounts = [mount for mount in container["volumeMounts"] if mount["name"].startswith(EXTRA_VOLUME_PREFIX)]
     volumes = [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume]
@@ -107,13 +121,37 @@ def canary_pod(
     return as_helper({**desired, "metadata": meta, "spec": {**spec, **overrides}}, beside=[running])
 
 
-def _additional_resources(current: Mapping[str, Any], desired: Mapping[str, Any]) -> dict[str, dict[str, str]]:
-    """Return container resources that have the desired limits, but request only the increase over ``current``."""
-    before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (current, desired))
-    increase = {
-        name: _format_quantity(max(_parse_amount(value) - _parse_amount(before.get(name, "0")), Fraction(0)))
-        for name, value in after.items()
-    }
+def probe_names(validator: str) -> tuple[str, str]:
+    """Return the names of a validator's volume probe and room probe. See ``reconcile.stranded``."""
+    return canary_name(f"{validator}.volume"), canary_name(f"{validator}.room")
+
+
+def probe_pod(world: Metadata, desired: Object, pending: Object, *, keeps_volume: bool, now_ms: int) -> Object:
+    """Build the canary that tests whether a ``pending`` pod could be scheduled with only its volume, or without it."""
+    probe = canary_pod(
+        world, desired, desired, keeps_volume=keeps_volume, now_ms=now_ms, full_resources=not keeps_volume
+    )
+    volume_probe, room_probe = probe_names(name_of(pending))
+    probe["metadata"]["name"] = volume_probe if keeps_volume else room_probe
+    probe["metadata"]["annotations"][PROBED_POD] = uid_of(pending)
+    # Admission may have given the validator tolerations that it does not give a canary.
+    probe["spec"]["tolerations"] = pending["spec"].get("tolerations") or []
+    if keeps_volume:
+        # A mistake in these fields is corrected by an edit of the template, and must not cost the volume.
+        for field in ("nodeSelector", "affinity", "topologySpreadConstraints"):
+            probe["spec"].pop(field, None)
+    return probe
+
+
+def _additional_resources(running: Object, desired: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+    """Return container resources that have the desired limits, but request only the increase over a running pod."""
+    admitted = requests_of(main_container(running).get("resources") or {})
+    # If admission has lowered a request, it will lower that of the next pod too, so the difference is no increase.
+    recorded = dict(item.split("=", 1) for item in annotation(running, REQUESTED_RESOURCES).split(",") if "=" in item)
+    increase = {}
+    for name, value in requests_of(desired).items():
+        before = max(_parse_amount(requests.get(name, "0")) for requests in (admitted, recorded))
+        increase[name] = _format_quantity(max(_parse_amount(value) - before, Fraction(0)))
     limits = {
         name: value if name in _BURSTABLE_RESOURCES else increase[name]
         for name, value in (desired.get("limits") or {}).items()

@@ -29,12 +29,32 @@ class KubeNode:
 
     zone: str
     is_ready: bool
+    exists: bool = True
+    taints: tuple[Mapping[str, Any], ...] = ()
+    """The taints that keep new pods away. A cordon counts as one."""
 
 
 def parse_kube_node(node: Mapping[str, Any]) -> KubeNode:
-    """Return the zone and the readiness of a Node object."""
+    """Return the zone, the readiness and the taints of a Node object."""
     zone = (node["metadata"].get("labels") or {}).get(ZONE_LABEL, "")
-    return KubeNode(zone=str(zone), is_ready=conditions_of(node).get("Ready", {}).get("status") == "True")
+    spec = node.get("spec") or {}
+    taints = [taint for taint in spec.get("taints") or () if taint["effect"] != "PreferNoSchedule"]
+    if spec.get("unschedulable"):
+        taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
+    is_ready = conditions_of(node).get("Ready", {}).get("status") == "True"
+    return KubeNode(zone=str(zone), is_ready=is_ready, taints=tuple(taints))
+
+
+def accepts_pod(node: KubeNode, pod: Object) -> bool:
+    """Return whether a Kubernetes node is ready and a pod tolerates its taints. The node may still have no room."""
+    tolerations = pod["spec"].get("tolerations") or ()
+    return node.is_ready and all(any(_tolerates(item, taint) for item in tolerations) for taint in node.taints)
+
+
+def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
+    if any(toleration.get(field) not in (None, "", taint[field]) for field in ("key", "effect")):
+        return False
+    return toleration.get("operator") == "Exists" or (toleration.get("value") or "") == (taint.get("value") or "")
 
 
 def kube_node_of(pod: Object) -> str:

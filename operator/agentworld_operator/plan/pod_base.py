@@ -15,7 +15,7 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.planning.topology import FOLLOWERS
 from agentworld_operator.plan.kube_nodes import HOSTNAME_LABEL, ZONE_LABEL
 from agentworld_operator.plan.pod_state import fails_to_pull, pull_secrets_of
-from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, selector
+from agentworld_operator.resources.objects import COMPONENT_LABEL, REQUESTED_IMAGE, Object, selector
 
 GRACE_SECONDS = 30
 """The termination grace period. It lets a node finish the current block, hand over the Lease and close its database."""
@@ -71,6 +71,9 @@ def build_pod(world: World, template: PodTemplate, *, image: Image, metadata: Ob
     defaults = NO_MESH_ANNOTATIONS if component == "validator" else NO_MESH_ANNOTATIONS | NO_DATA_ANNOTATIONS
     labels = {**NO_MESH_LABELS, **template.pod_labels, **metadata["labels"]}
     annotations = {**defaults, **template.pod_annotations, **metadata.get("annotations", {})}
+    annotations[REQUESTED_IMAGE] = world.spec.image.reference(image.reference)
+    # Without this, `kubectl exec` and `kubectl logs` would pick a container that admission has put first.
+    annotations.setdefault("kubectl.kubernetes.io/default-container", spec["containers"][0]["name"])
     containers = {
         field: [_complete_container(world, template, image=image, container=item) for item in spec[field]]
         for field in ("initContainers", "containers")

@@ -9,6 +9,7 @@ container matters only if it keeps them from starting.
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -21,7 +22,7 @@ from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources.objects import Object, is_deleting, name_of, uid_of
-from agentworld_operator.resources.status import milliseconds_of
+from agentworld_operator.resources.status import conditions_of, milliseconds_of
 
 INTERNAL_PORT_NAME = "internal"
 ACCESS_FILE_OPTION = "--access-file"
@@ -38,17 +39,6 @@ _CRASHES = ("CrashLoopBackOff", "CreateContainerConfigError", "CreateContainerEr
 
 _BACKOFF_RESET_MS = 600_000
 """After a container has run for this long, the kubelet resets its crash backoff."""
-
-_VOLUME_ELSEWHERE = re.compile("volume('s)? node affinity", re.IGNORECASE)
-"""Matches both of the scheduler's wordings for a volume's node affinity, but not that for the pod's own affinity."""
-
-_VOLUME_GONE = re.compile("non-existent persistentvolume", re.IGNORECASE)
-
-_POD_DOES_NOT_FIT = re.compile("insufficient|pod's node affinity", re.IGNORECASE)
-"""Matches a pod that asks for more than any machine offers.
-
-The machine with its volume may then be healthy, and the pod may fit again after an edit of its template.
-"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,17 +79,16 @@ class PodState:
     """The credentials for the internal port, which ``KubernetesBackend`` adds."""
 
 
-def read_pod_state(name: str, pod: Object | None, *, template: str = "its template", volume_node: str = "") -> PodState:
+def read_pod_state(name: str, pod: Object | None, *, template: str = "its template") -> PodState:
     """Return the state of a pod object. If ``pod`` is None, return that of a pod that does not exist.
 
-    The other arguments are for messages: ``template`` names the field that configures the pod, and ``volume_node`` is
-    the Kubernetes node for which its volume was provisioned.
+    ``template`` names the field that configures the pod, for messages.
     """
     if pod is None:
         return PodState(name=name)
     status = pod.get("status") or {}
     # The failure of a pod that is being deleted does not matter any more.
-    reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template, volume_node)
+    reason, message = ("", "") if is_deleting(pod) else _diagnose(pod, status, template)
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
     container, failing = main_status(pod), find_failing_container(pod)
@@ -121,7 +110,6 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
         reason=reason,
         message=message,
         is_own_failure=bool(reason) and failing is not None and is_own(failing),
-        stranded_claim=claim_of(pod) if reason and stranded_since_ms(pod) is not None else "",
     )
 
 
@@ -175,6 +163,11 @@ def fails_to_pull(pod: Mapping[str, Any]) -> bool:
     """Return whether a pod waits for an image that the kubelet cannot pull."""
     state = (find_failing_container(pod) or {}).get("state") or {}
     return (state.get("waiting") or {}).get("reason") in PULL_FAILURES
+
+
+def requests_of(resources: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the requests in a container's resources. A limit without a request counts as one."""
+    return {**(resources.get("limits") or {}), **(resources.get("requests") or {})}
 
 
 def pull_secrets_of(pod: Mapping[str, Any]) -> list[str]:
@@ -277,7 +270,7 @@ def _was_ready(container: Mapping[str, Any], ready: Mapping[str, Any]) -> bool:
     return ready.get("status") == "True" or milliseconds_of(ready.get("lastTransitionTime")) > started_ms
 
 
-def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node: str) -> tuple[str, str]:
+def _diagnose(pod: Object, status: Mapping[str, Any], template: str) -> tuple[str, str]:
     """Return the reason and message for a failed image pull, a crash or failed scheduling, or two empty strings."""
     if container := find_failing_container(pod):
         is_pull_failure = fails_to_pull(pod)
@@ -298,7 +291,7 @@ def _diagnose(pod: Object, status: Mapping[str, Any], template: str, volume_node
         return reasons.NODE_CRASHING, f"pod {name_of(pod)} keeps crashing{_describe_crash(container, pod, template)}"
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
-            return reasons.UNSCHEDULABLE, _describe_unschedulable(pod, condition, template, volume_node)
+            return reasons.UNSCHEDULABLE, _describe_unschedulable(pod, condition, template)
     return "", ""
 
 
@@ -337,21 +330,26 @@ def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) ->
     return f" ({cause}){detail}. See `kubectl logs {name_of(pod)}{option} --previous`"
 
 
-def is_volume_unreachable(scheduler_message: str) -> bool:
-    """Return whether the scheduler says that a pod's volume is gone, or on a machine that cannot take the pod."""
-    return bool(_VOLUME_GONE.search(scheduler_message) or _VOLUME_ELSEWHERE.search(scheduler_message))
-
-
-def stranded_since_ms(pod: Object) -> int | None:
-    """Return since when a pod has been unschedulable because its volume is unreachable, or None if it is not."""
-    conditions = (pod.get("status") or {}).get("conditions") or []
-    scheduled: Mapping[str, Any] = next((item for item in conditions if item.get("type") == "PodScheduled"), {})
-    message = str(scheduled.get("message"))
-    if scheduled.get("reason") != "Unschedulable" or not claim_of(pod):
-        return None
-    if not is_volume_unreachable(message) or _POD_DOES_NOT_FIT.search(message):
+def unschedulable_since_ms(pod: Object) -> int | None:
+    """Return since when the scheduler has found no machine for a pod, or None if the pod is not waiting for one."""
+    scheduled = conditions_of(pod).get("PodScheduled", {})
+    if scheduled.get("reason") != "Unschedulable" or is_deleting(pod):
         return None
     return milliseconds_of(scheduled.get("lastTransitionTime")) or None
+
+
+def as_stranded(state: PodState, pod: Object, *, claim: Object, template: str, volume_node: str) -> PodState:
+    """Return the state of a pod that cannot reach its volume, which was provisioned for ``volume_node``."""
+    cause = str(conditions_of(pod).get("PodScheduled", {}).get("message"))[:300].rstrip(". ")
+    if (claim.get("status") or {}).get("phase") == "Lost":
+        message = f"the PersistentVolume of pod {name_of(pod)} no longer exists, although its claim does: {cause}"
+    else:
+        message = (
+            f"the volume of pod {name_of(pod)} is on a Kubernetes node where the pod cannot be scheduled: {cause}."
+            f" Make that node available again (after a drain, run `kubectl uncordon {volume_node or 'NODE'}`), or"
+            f" allow the node in {template}"
+        )
+    return dataclasses.replace(state, message=message, stranded_claim=name_of(claim))
 
 
 def claim_of(pod: Object) -> str:
@@ -361,21 +359,10 @@ def claim_of(pod: Object) -> str:
     return next((str(claim["claimName"]) for claim in claims if claim.get("claimName")), "")
 
 
-def _describe_unschedulable(pod: Object, condition: Mapping[str, Any], template: str, volume_node: str) -> str:
-    """Return a message that says why a pod cannot be scheduled, according to its PodScheduled condition.
-
-    If the pod cannot reach its volume, ``with_recovery_advice`` adds further options later.
-    """
+def _describe_unschedulable(pod: Object, condition: Mapping[str, Any], template: str) -> str:
+    """Return a message that says why a pod cannot be scheduled, according to its PodScheduled condition."""
     scheduler_message = str(condition.get("message"))
     cause = scheduler_message[:300].rstrip(". ")
-    if claim_of(pod) and _VOLUME_GONE.search(scheduler_message):
-        return f"the PersistentVolume of pod {name_of(pod)} no longer exists, although its claim does: {cause}"
-    if claim_of(pod) and _VOLUME_ELSEWHERE.search(scheduler_message):
-        return (
-            f"the volume of pod {name_of(pod)} is on a Kubernetes node where the pod cannot be scheduled: {cause}."
-            f" Make that node available again (after a drain, run `kubectl uncordon {volume_node or 'NODE'}`), or"
-            f" allow the node in {template}"
-        )
     fields = "resources, nodeSelector, affinity or tolerations"
     if "persistentvolume" in scheduler_message.lower() or "storageclass" in scheduler_message.lower():
         fields = f"storage, {fields}"

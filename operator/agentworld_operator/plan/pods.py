@@ -30,10 +30,13 @@ from agentworld_operator.plan.pod_state import (
     INTERNAL_PORT_NAME,
     NODE_CONTAINER,
     main_container,
+    requests_of,
 )
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     NODE_ID,
+    REQUESTED_RESOURCES,
+    REQUESTED_STORAGE,
     TEMPLATE_HASH,
     Object,
     digest_of,
@@ -55,6 +58,8 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     meta = metadata(world, node.name, component="validator", validator=node.name)
     meta["labels"] |= _protection_label(topology)
     meta["annotations"] |= {TEMPLATE_HASH: template_hash(topology, node, image), NODE_ID: node.node_id}
+    requests = sorted(requests_of(template.resources).items())
+    meta["annotations"][REQUESTED_RESOURCES] = ",".join(f"{name}={amount}" for name, amount in requests)
     volumes = [
         {"name": DATA_VOLUME, "persistentVolumeClaim": {"claimName": claim}},
         *_config_volumes(world.name, f"{node.name}.json"),
@@ -106,6 +111,7 @@ def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
     meta = metadata(topology.world.metadata, name, component="validator", validator=node.name)
     meta["labels"] = {**template.storage.labels, **meta["labels"]}
     meta["annotations"] = {**template.storage.annotations, **meta["annotations"]}
+    meta["annotations"][REQUESTED_STORAGE] = f"{template.storage.storage_class_name}/{template.storage.size}"
     return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": meta, "spec": spec}
 
 
@@ -248,7 +254,7 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
 
 
 def image_of(template: Mapping[str, Any]) -> str:
-    """Return the node's image in a pod or pod template. Other containers, such as a mesh sidecar, are ignored."""
+    """Return the node's image in a pod or pod template. Admission may have changed it; see ``plan.requested``."""
     return str(main_container(template).get("image", ""))
 
 

@@ -86,7 +86,7 @@ def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) 
     if nodes.can_continue_with([*others.values()]):
         return (
             "After five minutes, the validator automatically starts with an empty volume, because the other validators"
-            " have all blocks"
+            " have all blocks. This needs room for the pod on another Kubernetes node"
         )
     staying = [node.name for node in topology.staying]
     holder = next(

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
 from agentworld_operator.plan.pod_base import lacks_pull_secret
-from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of
+from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of, unschedulable_since_ms
 from agentworld_operator.plan.pods import validator_pod
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
@@ -71,8 +71,11 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
 
 
 async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
-    """Delete all canary pods, except the ones of the validators in ``keep``."""
+    """Delete all canary pods, except the ones of the validators in ``keep`` and the probes of unschedulable pods."""
     kept_names = [canary.canary_name(name) for name in keep]
+    for name, pod in scope.applier.owned("Pod").items():
+        if unschedulable_since_ms(pod) is not None:
+            kept_names += canary.probe_names(name)
     for name, pod in scope.applier.owned("Pod").items():
         if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in kept_names:
             await scope.applier.delete(pod)

@@ -21,6 +21,7 @@ from agentworld_operator.plan.gateway_scale import declares_gateway_count, relea
 from agentworld_operator.plan.pod_base import Image, lacks_pull_secret
 from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
 from agentworld_operator.plan.pods import follower_deployment, follower_hash, image_of
+from agentworld_operator.plan.requested import find_requested_image, has_only_former_default_image, with_image
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MOUNTS_REVISION, TEMPLATE_HASH, Object, annotation, name_of
@@ -76,30 +77,35 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     if live_hash == annotation(desired, TEMPLATE_HASH) or not live["spec"].get("replicas"):
         return desired, TemplateChange.NONE
 
-    live_template = live["spec"]["template"]
-    image_differs = image_of(live_template) != image_of(desired["spec"]["template"])
-    unedited_hashes = _list_unedited_hashes(scope, kind, Image(reference=image_of(live_template)))
+    live_template, image = live["spec"]["template"], scope.context.settings.image
     if not live_hash:
         # Older operators stored no hash and applied every edit immediately, so only the image can be pending.
-        if not image_differs:
+        if image_of(live_template) == image_of(desired["spec"]["template"]):
             return desired, TemplateChange.NONE
-        live_hash = unedited_hashes[0]
-    if live_hash.partition(".")[0] not in unedited_hashes:
-        deferred, is_due = TemplateChange.EDIT_DEFERRED, True
-    elif image_differs:
+        live_hash = follower_hash(scope.topology, kind, Image(reference=image_of(live_template)))
+        if live_hash == follower_hash(scope.topology, kind, image):
+            live_hash = ""  # the World pins its image, so this hash would hide the pending change
+
+    def matches(default: Image) -> bool:
+        return live_hash.partition(".")[0] in _list_unedited_hashes(scope, kind, default)
+
+    if matches(image):
+        deferred, is_due = TemplateChange.NONE, False
+    elif has_only_former_default_image(scope.world, live_template, default=image, matches=matches):
         # A Deployment that is already rolling, perhaps to an image that does not exist, needs no turn.
         is_due = scope.context.turns.has(scope.qualified_name) or is_rolling(live)
         deferred = TemplateChange.IMAGE_DEFERRED
     else:
-        deferred, is_due = TemplateChange.NONE, False
-    image = scope.context.settings.image
+        deferred, is_due = TemplateChange.EDIT_DEFERRED, True
     is_due = is_due or any(lacks_pull_secret(pod, scope.world, image) for pod in scope.applier.pods_of(kind))
 
     has_ready_pods = bool((live.get("status") or {}).get("readyReplicas"))
     is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not is_protected(live_template))
     if is_due and not (is_held and has_ready_pods):
         return desired, TemplateChange.APPLIED
-    desired["spec"]["template"] = live_template
+    # Admission sees the kept template again, and must not rewrite an image that it has already rewritten.
+    requested = find_requested_image(live_template, desired=image_of(desired["spec"]["template"]), matches=matches)
+    desired["spec"]["template"] = with_image(live_template, requested) if requested else live_template
     desired["metadata"]["annotations"][TEMPLATE_HASH] = live_hash
     return desired, deferred
 

@@ -43,11 +43,12 @@ class KubeNodes:
         suspects = {kube_node_of(pod) for pod in scheduled if not read_pod_state(name_of(pod), pod).ready}
         names = sorted({kube_node_of(pod) for pod in scheduled})
         nodes = await asyncio.gather(
-            *(self._read_one(kube, name, is_suspect=name in suspects, now_ms=now_ms) for name in names)
+            *(self.read_one(kube, name, is_suspect=name in suspects, now_ms=now_ms) for name in names)
         )
-        return {name: node for name, node in zip(names, nodes, strict=True) if node is not None}
+        return {name: node for name, node in zip(names, nodes, strict=True) if node is not None and node.exists}
 
-    async def _read_one(self, kube: KubernetesApi, name: str, *, is_suspect: bool, now_ms: int) -> KubeNode | None:
+    async def read_one(self, kube: KubernetesApi, name: str, *, is_suspect: bool, now_ms: int) -> KubeNode | None:
+        """Return a node, which may no longer exist, or None if it cannot be read."""
         read_at_ms, node = self._entries.get(name, (None, None))
         may_change = node is not None and (is_suspect or not node.is_ready)
         if read_at_ms is not None and 0 <= now_ms - read_at_ms < (SUSPECT_MAX_AGE_MS if may_change else MAX_AGE_MS):
@@ -59,8 +60,10 @@ class KubeNodes:
             is_rejection = isinstance(error, KubernetesError) and error.is_rejection
             # The status reports a missing permission, which is normal for an operator with watchNamespaces.
             log.log(logging.DEBUG if is_rejection else logging.WARNING, "failed to read Node %s: %r", name, error)
-            # One failed request must not change the status of all Worlds, but a node may have recovered since.
-            if is_rejection or may_change:
+            if isinstance(error, KubernetesError) and error.status == 404:
+                node = KubeNode(zone="", is_ready=False, exists=False)
+            elif is_rejection or may_change:
+                # One failed request must not change the status of all Worlds, but a node may have recovered since.
                 node = None
         self._entries[name] = (now_ms, node)
         return node

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from agentworld_client.status import STOPPING, height_to_have
 from agentworld_control import conditions as reasons
@@ -14,6 +14,7 @@ from agentworld_operator.plan.observation import ClusterObservation, NodeObserva
 from agentworld_operator.plan.pod_state import (
     FULL_QUOTA,
     PodState,
+    as_stranded,
     claim_of,
     is_restarting,
     is_rolling,
@@ -28,7 +29,7 @@ from agentworld_operator.reconcile.canary import explain_canary_failure
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
-from agentworld_operator.reconcile.volumes import selected_node_of
+from agentworld_operator.reconcile.stranded import selected_node_of
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, name_of
 
@@ -60,12 +61,14 @@ def observe_nodes(
 
 
 def observe_cluster(
-    scope: WorldScope, nodes: NodeObservation, kube_nodes: Mapping[str, KubeNode]
+    scope: WorldScope, nodes: NodeObservation, kube_nodes: Mapping[str, KubeNode], *, stranded: Collection[str]
 ) -> ClusterObservation:
     """Return the state of a World's pods, Services and Leases, including the writes of this reconcile so far."""
     applier, world_name = scope.applier, scope.world.name
     leases = applier.owned("Lease")
-    validators = {name: _observe_validator(scope, nodes, name) for name in scope.validators}
+    validators = {
+        name: _observe_validator(scope, nodes, name, is_stranded=name in stranded) for name in scope.validators
+    }
     gateways, observers = _observe_followers(scope, "gateway"), _observe_followers(scope, "observer")
     # A node may learn that its pod is being deleted before our list of pods shows it.
     stopping = [name for name, status in nodes.statuses.items() if status.sync_reason == STOPPING]
@@ -107,9 +110,11 @@ def _is_live(pod: PodState) -> bool:
     return not (pod.finished and pod.exists)
 
 
-def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> PodState:
-    pod = scope.applier.get_owned("Pod", name)
-    state = read_pod_state(name, pod, template=_template_field(scope, name), volume_node=selected_node_of(scope, pod))
+def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str, *, is_stranded: bool) -> PodState:
+    pod, template = scope.applier.get_owned("Pod", name), _template_field(scope, name)
+    state = read_pod_state(name, pod, template=template)
+    if is_stranded and pod is not None and (claim := scope.applier.get("PersistentVolumeClaim", claim_of(pod))):
+        state = as_stranded(state, pod, claim=claim, template=template, volume_node=selected_node_of(scope, pod))
     return with_recovery_advice(state, scope.topology, nodes)
 
 

@@ -23,16 +23,24 @@ from agentworld_core.planning.rollout import RolloutNode, RolloutStep, next_step
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, can_vote
-from agentworld_operator.plan.pod_base import Image
 from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, phase_of, read_pod_state
 from agentworld_operator.plan.pods import image_of, template_hash
+from agentworld_operator.plan.requested import has_only_former_default_image
 from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.workloads import WorkloadResult
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
+from agentworld_operator.resources.objects import (
+    COMPONENT_LABEL,
+    REQUESTED_IMAGE,
+    TEMPLATE_HASH,
+    Object,
+    annotation,
+    is_deleting,
+    label,
+)
 from agentworld_operator.resources.status import milliseconds_of
 
 RECHECK_MS = 10_000
@@ -219,10 +227,12 @@ class _Rollout:
         pod, node = scope.applier.get_owned("Pod", name), scope.validators[name]
         if pod is None:
             return False
-        live_hash = annotation(pod, TEMPLATE_HASH)
-        if live_hash == template_hash(scope.topology, node, scope.context.settings.image):
-            return False
-        return live_hash == template_hash(scope.topology, node, Image(reference=image_of(pod)))
+        return has_only_former_default_image(
+            scope.world,
+            pod,
+            default=scope.context.settings.image,
+            matches=lambda image: annotation(pod, TEMPLATE_HASH) == template_hash(scope.topology, node, image),
+        )
 
     def _take_turn(self, candidates: Sequence[RolloutNode]) -> str:
         """Try to take one of the few slots that limit how many Worlds roll out a new default image at a time.
@@ -270,7 +280,8 @@ class _Rollout:
             state = read_pod_state(name, pod)
             is_failed_canary = label(pod, COMPONENT_LABEL) == CANARY and phase_of(pod) == "Failed" and not state.reason
             fails = name in unhealthy or is_failed_canary or state.is_own_failure
-            if fails and not is_deleting(pod) and image_of(pod) == self._scope.context.settings.image.reference:
+            image = annotation(pod, REQUESTED_IMAGE) or image_of(pod)
+            if fails and not is_deleting(pod) and image == self._scope.context.settings.image.reference:
                 return True
         return False
 

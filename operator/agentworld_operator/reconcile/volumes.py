@@ -16,19 +16,19 @@ from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import VALIDATOR_LABEL, NodePlan
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.plan.pod_state import claim_of, stranded_since_ms
+from agentworld_operator.plan.pod_state import claim_of, unschedulable_since_ms
 from agentworld_operator.plan.pods import volume_claim
 from agentworld_operator.plan.volumes import Growth, describe_pending_resize, plan_growth
 from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.stranded import find_stranded_since_ms, has_room_elsewhere
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
-    SELECTED_NODE,
+    REQUESTED_STORAGE,
     TEMPLATE_KEYS,
     Object,
     annotation,
     bytes_of,
     is_deleting,
-    is_name,
     label,
     name_of,
     requested_storage,
@@ -40,6 +40,8 @@ log = logging.getLogger(__name__)
 ABANDON_AFTER_MS = 300_000
 """How long a pod may be unable to reach its volume before the volume is abandoned. A reboot takes less time."""
 
+MACHINE_RECHECK_MS = 60_000
+"""The delay before the volume of an unschedulable pod is checked again. No watch reports a change of its machine."""
 
 GROWTH_RETRY_MS = 300_000
 """The delay before a volume that cannot grow is checked again. No watch reports a change of its storage class."""
@@ -60,6 +62,8 @@ class VolumeResult:
     """The name of the claim to mount. It is empty while the validator has no usable claim."""
     abandoned_claim: str = ""
     """The name of the claim that this reconcile deleted because its volume is unreachable, if any."""
+    is_stranded: bool = False
+    """Whether the validator's pod is unschedulable because it cannot reach the volume."""
     problem: tuple[str, str] | None = None
     """The reason and message for Degraded, if the volume is nearly full or stuck."""
     due_ms: tuple[int, ...] = ()
@@ -91,11 +95,18 @@ async def _reconcile_claim(
     if await _delete_if_unbound_and_outdated(scope, node, claim):
         return VolumeResult()
 
-    abandon_at_ms = _abandon_deadline(scope, node) if may_abandon else None
-    if abandon_at_ms is not None and scope.now_ms >= abandon_at_ms:
-        # The validator starts on another machine with an empty volume, and votes again once it has caught up.
-        await _delete_pod_and_claim(scope, node, claim)
-        return VolumeResult(abandoned_claim=name_of(claim))
+    stranded_since_ms = recheck_ms = None
+    pod = scope.applier.get_owned("Pod", node.name)
+    if pod is not None and claim_of(pod) == name_of(claim) and unschedulable_since_ms(pod) is not None:
+        stranded_since_ms = await find_stranded_since_ms(scope, node, pod=pod, claim=claim)
+        recheck_ms = scope.now_ms + MACHINE_RECHECK_MS
+        if stranded_since_ms is not None and may_abandon:
+            if scope.now_ms < stranded_since_ms + ABANDON_AFTER_MS:
+                recheck_ms = stranded_since_ms + ABANDON_AFTER_MS
+            elif await has_room_elsewhere(scope, node, pod=pod):
+                # The validator starts on another machine with an empty volume, and votes again once it has caught up.
+                await _delete_pod_and_claim(scope, node, claim)
+                return VolumeResult(abandoned_claim=name_of(claim))
 
     growth = await _grow(scope, node, claim, status)
     await _sync_metadata(scope, node, claim)
@@ -103,17 +114,12 @@ async def _reconcile_claim(
     resize_deadline_ms = await _track_resize(scope, patched_claim)
     is_overdue = resize_deadline_ms is not None and scope.now_ms >= resize_deadline_ms
     problem = _find_growth_problem(node, patched_claim, growth, is_overdue=is_overdue)
-    due_ms = [time_ms for time_ms in (abandon_at_ms, resize_deadline_ms) if time_ms is not None]
+    due_ms = [time_ms for time_ms in (recheck_ms, resize_deadline_ms) if time_ms is not None]
     if problem is not None:
         due_ms.append(scope.now_ms + GROWTH_RETRY_MS)
-    return VolumeResult(claim=name_of(claim), problem=problem, due_ms=tuple(due_ms))
-
-
-def selected_node_of(scope: WorldScope, pod: Object | None) -> str:
-    """Return the name of the Kubernetes node for which a pod's volume was provisioned, or ``""`` if it is unknown."""
-    claim = scope.applier.get("PersistentVolumeClaim", claim_of(pod)) if pod is not None else None
-    kube_node = annotation(claim, SELECTED_NODE) if claim is not None else ""
-    return kube_node if is_name(kube_node) else ""
+    return VolumeResult(
+        claim=name_of(claim), is_stranded=stranded_since_ms is not None, problem=problem, due_ms=tuple(due_ms)
+    )
 
 
 async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, claim: Object) -> bool:
@@ -124,14 +130,14 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
     if claim["spec"].get("volumeName") or (claim.get("status") or {}).get("phase") != "Pending":
         return False
     storage = scope.topology.validator(node.name).spec.storage
-    desired_class, claim_class = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
-    if desired_class and not claim_class:
-        claim_class = claim["spec"].get("storageClassName", "")
-    size = requested_storage(claim) or storage.size
-    if claim_class == desired_class and bytes_of(size) == bytes_of(storage.size):
-        if desired_class:
-            # The API server fills in the default class, so record that the user has chosen this class explicitly.
-            await scope.applier.annotate(claim, {CHOSEN_CLASS: desired_class})
+    if recorded := annotation(claim, REQUESTED_STORAGE):
+        claim_class, _, size = recorded.partition("/")
+    else:
+        # The claim is from a release up to 0.4.0. If admission has changed it, it is replaced once.
+        claim_class, size = annotation(claim, CHOSEN_CLASS), requested_storage(claim)
+    if storage.storage_class_name and not claim_class:
+        claim_class = claim["spec"].get("storageClassName", "")  # the user may have named the default class
+    if claim_class == storage.storage_class_name and bytes_of(size or storage.size) == bytes_of(storage.size):
         return False
     await _delete_pod_and_claim(scope, node, claim)
     return True
@@ -219,16 +225,6 @@ async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> No
             patch["annotations"][keys_annotation] = ",".join(sorted(desired)) or None
     if any(patch.values()):
         await scope.applier.try_patch(claim, {"metadata": patch})
-
-
-def _abandon_deadline(scope: WorldScope, node: NodePlan) -> int | None:
-    """Return when to give up a validator's unreachable volume and delete its claim, in Unix milliseconds.
-
-    Return None unless the validator's pod is unschedulable because of that volume.
-    """
-    pod = scope.applier.get_owned("Pod", node.name)
-    since_ms = None if pod is None else stranded_since_ms(pod)
-    return None if since_ms is None else since_ms + ABANDON_AFTER_MS
 
 
 def _resize_patch(size: str) -> Object:

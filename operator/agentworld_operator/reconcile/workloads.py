@@ -28,6 +28,7 @@ from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.readiness import is_follower_left_behind
+from agentworld_operator.plan.requested import find_requested_image
 from agentworld_operator.plan.restarts import RESTART_REQUESTS, encode_restart_requests
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.agent_seeds import ensure_agent_seeds
@@ -49,6 +50,7 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     MOUNTS_REVISION,
     REACHED_HEIGHT,
+    REQUESTED_IMAGE,
     TEMPLATE_HASH,
     Object,
     annotation,
@@ -74,6 +76,8 @@ class WorkloadResult:
     """The reason and message for each validator whose volume is nearly full or stuck."""
     due_ms: tuple[int, ...]
     """The times at which a volume or the gateways' disruption budget must be checked again, in Unix milliseconds."""
+    stranded: tuple[str, ...] = ()
+    """The validators whose pods are unschedulable because they cannot reach their volumes."""
     agent_seed_problems: tuple[str, ...] = ()
     """A message for each Secret of ``spec.agentKeySecrets`` that is missing or unusable."""
     route_problems: tuple[str, ...] = ()
@@ -310,6 +314,7 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
         outdated_pods=tuple(dict.fromkeys([*outdated, *nodes.stale_pods])),
         template_changes=template_changes,
         volume_problems={name: volume.problem for name, volume in volumes.items() if volume.problem},
+        stranded=tuple(name for name, volume in volumes.items() if volume.is_stranded),
         due_ms=(
             *(time_ms for volume in volumes.values() for time_ms in volume.due_ms),
             *budget_deadlines_ms(scope.world, scope.applier.pods_of("gateway")),
@@ -345,6 +350,13 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     if _is_dead_end(pod, outdated=is_outdated or cannot_start, now_ms=scope.now_ms):
         await applier.delete(pod)
         return False
+    # Complete the record of an earlier release's pod now, because its hash confirms no guess after an edit.
+    if requested := find_requested_image(
+        pod,
+        desired=scope.world.spec.image.reference(image.reference),
+        matches=lambda guess: annotation(pod, TEMPLATE_HASH) == template_hash(topology, node, guess),
+    ):
+        revision[REQUESTED_IMAGE] = requested
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
     # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.

@@ -170,7 +170,7 @@ async def _reconcile_valid_world(
     # 6. Observe the pods as step 5 has left them, and read the remaining inputs of the status.
     pods = scope.applier.children.get("Pod", {}).values()
     kube_nodes = await scope.context.kube_nodes.read(scope.context.kube, pods, now_ms=scope.now_ms)
-    cluster = observe_cluster(scope, nodes, kube_nodes)
+    cluster = observe_cluster(scope, nodes, kube_nodes, stranded=changes.workloads.stranded if changes else ())
     evidence = await collect_evidence(scope, nodes)
     changed_artifacts = await compare_artifacts(scope, nodes.genesis)
     own_backup = await read_hibernated_backup(scope, nodes, cluster)

@@ -29,6 +29,11 @@ APPLIED_HASH = "agentworld.dev/applied"
 WORLD_UID = "agentworld.dev/world-uid"
 # Annotation on pods and Deployments with a hash of their template. A different hash means that they are outdated.
 TEMPLATE_HASH = "agentworld.dev/template-hash"
+# Annotations with what the operator asked for, which admission may have changed in the spec: the image of a pod, the
+# resource requests of a validator's pod, and the class and size with which a claim was created.
+REQUESTED_IMAGE = "agentworld.dev/requested-image"
+REQUESTED_RESOURCES = "agentworld.dev/requested-resources"
+REQUESTED_STORAGE = "agentworld.dev/requested-storage"
 REACHED_HEIGHT = "agentworld.dev/reached"
 """Annotation on the genesis ConfigMap with a block height that the world is known to have reached.
 
@@ -50,7 +55,7 @@ TEMPLATE_KEYS = "agentworld.dev/given"
 
 They list the keys that were copied from the storage template, so that a key can be removed when the template drops it.
 """
-# Annotation on a volume claim with the storage class that the user chose, as opposed to the cluster's default.
+# Annotation of releases up to 0.4.0 on a volume claim, with the storage class that the user chose.
 CHOSEN_CLASS = "agentworld.dev/storage-class"
 # Annotation on pods that changes with their mounted files, which makes the kubelet refresh the files immediately.
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"

@@ -14,7 +14,7 @@ from agentworld_control import conditions
 from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_operator.plan.pod_state import read_pod_state, stranded_since_ms
+from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.reconcile.poll import fingerprint, select_authentic
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
 from reference import conditions as conditions_page
@@ -163,35 +163,6 @@ def test_pod_is_not_crashing_after_a_successful_start_or_a_long_previous_run() -
         {"restartCount": 7, "state": {"terminated": {"exitCode": 0}}, "lastState": {"terminated": short}},
     ):
         assert read_pod_state("p", pod(initContainerStatuses=[item])).reason == ""
-
-
-def test_pod_stranded_by_its_volume_names_the_claim_and_the_machine(text_snapshot: SnapshotAssertion) -> None:
-    """The message is the scheduler's for a validator whose local volume is on a dead or cordoned machine."""
-    says = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
-    condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
-    held = pod(conditions=[{**condition, "lastTransitionTime": "2026-01-01T00:00:00Z"}])
-    held["spec"] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-3-1a2b"}}]}
-    facts = read_pod_state("p", held, volume_node="node1")
-    assert (facts.reason, facts.stranded_claim) == ("Unschedulable", "aurora-3-1a2b")
-    text = facts.message
-    assert "`kubectl uncordon node1`" in text
-    assert text == text_snapshot
-    held["status"]["conditions"][0]["message"] = 'persistentvolumeclaim "x" bound to non-existent persistentvolume "v"'
-    assert read_pod_state("p", held).stranded_claim == "aurora-3-1a2b"
-    for others in ("1 Insufficient cpu.", "1 node(s) didn't match Pod's node affinity/selector."):
-        held["status"]["conditions"][0]["message"] = f"0/1 nodes are available: {others}"
-        assert read_pod_state("p", held).stranded_claim == ""
-
-
-def test_pod_with_insufficient_resources_is_not_considered_stranded() -> None:
-    placed = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
-    placed["lastTransitionTime"] = "2026-01-01T00:00:00Z"
-    volume = {"name": "data", "persistentVolumeClaim": {"claimName": "p"}}
-    conflict = "1 node(s) had volume node affinity conflict"
-    for others, is_lost in (("1 node(s) were unschedulable", True), ("1 Insufficient memory", False)):
-        held = pod(conditions=[{**placed, "message": f"0/2 nodes are available: {others}, {conflict}."}])
-        held["spec"] = {"volumes": [volume]}
-        assert (stranded_since_ms(held) is not None) == is_lost
 
 
 def test_pod_state_has_the_machine_and_whether_the_container_has_started() -> None:
