@@ -260,3 +260,20 @@ async def test_an_observer_follows_a_recovery_but_never_bridges_two_instances(wo
     await observer.connect(recovered := await world.start("w-0", LATER_COPY))
     await recovered.stop()
     await observer.is_refused_by(await world.start("w-0"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_alive", [True, False])
+async def test_a_search_with_the_default_delays_tells_a_live_original_from_a_frozen_one(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_alive: bool
+) -> None:
+    monkeypatch.undo()
+    world.found("ada-0", "bo-0", "cy-0", "absent-0")
+    ada, bo = await world.start_pair()
+    if not is_alive:
+        ada.dial()
+        ada.network.streams[bo.network.peer_id].data_received = lambda _: None
+    cy, copy = await world.start("cy-0"), await world.start("ada-0", COPY)
+    copy.dial(bo, cy)
+    await copy.reaches(Stage.APART if is_alive else Stage.ACTIVE)
+    await eventually(lambda: bo.has(ada if is_alive else copy))
