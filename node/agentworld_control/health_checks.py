@@ -644,15 +644,20 @@ def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[
     """Yield AlertsDelivered as False if the validators cannot deliver alerts to a receiver, such as a webhook.
 
     Either a secret that the receiver needs is missing, or deliveries have failed and the alerts are kept as dead
-    letters. ``before`` has the last written conditions, so that the condition stays False until a redelivery has
-    succeeded.
+    letters. ``before`` has the last written conditions, which matter only for nodes of older releases.
     """
     if observed.missing_secrets:
         message = f"{_joined(observed.missing_secrets)}. Alerts are queued, and are delivered when the entry exists"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, message)
-    # Dead letters count as pending while they are redelivered. Keep the condition False until that has succeeded.
+    # Releases up to 0.4 count dead letters as pending while they replay them. Keep the condition False meanwhile.
     was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
-    affected = [name for name, (dead, pending) in observed.dead_letters.items() if dead or (was_growing and pending)]
+    older_releases = ("0.1.", "0.2.", "0.3.", "0.4.")
+    older = {name for name, status in observed.statuses.items() if status.version.startswith(older_releases)}
+    affected = [
+        name
+        for name, (dead, pending) in observed.dead_letters.items()
+        if dead or (was_growing and pending and name in older)
+    ]
     if affected:
         # Name the sinks but do not quote their errors, which may change with every retry and so change the condition.
         refusing = sorted({name for item in observed.statuses.values() for name in item.alerts.refusing})

@@ -29,6 +29,15 @@ tests:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 100m, exp_samples: []}
 
+  - name: dead letters count across a restart, and no longer once they are delivered
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_dead_letters{namespace="a",pod="w-0",instance="old"}', values: 2x12 stale}
+      - {series: 'agentworld_dead_letters{namespace="a",pod="w-0",instance="new"}', values: _x15 2 2 0x5}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="AlertsUndelivered",alertstate="firing"})', eval_time: 16m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="AlertsUndelivered"})', eval_time: 17m, exp_samples: []}
+
   - name: each problem raises one alert that names the affected world or pod
     interval: 1m
     input_series:

@@ -508,7 +508,10 @@ groups:
             `kubectl describe certificates -n {{ $labels.namespace }}` to see why it has not been renewed.
 
       - alert: AlertsUndelivered
-        expr: max without (instance) (agentworld_dead_letters) > 0
+        # A node keeps its dead letters while it restarts, so its last value counts until it is scraped again.
+        expr: >-
+          (max without (instance) (agentworld_dead_letters)
+          or max without (instance) (last_over_time(agentworld_dead_letters[5m]))) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

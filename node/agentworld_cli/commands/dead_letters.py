@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import AsyncIterator
 from typing import Annotated, Any
@@ -89,7 +90,7 @@ async def replay_letters(
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Send dead letters again, with a fresh retry budget.
+    """Send dead letters again now. They remain dead letters until they are delivered.
 
     Without numbers, each validator resends as many dead letters as fit into one replay run.
 
@@ -98,9 +99,12 @@ async def replay_letters(
         agentworld dead-letters replay 3 4 --node aurora-0
     """
     urls = [await _single_validator_url(node, gateway)] if numbers else await validator_urls(node, gateway)
-    count = sum(
-        [(await send_alerts_command(url, key, action=REPLAY, letters=tuple(numbers)))["letters"] for url in urls]
-    )
+    # Let every request finish before an error is raised, so that one failing validator does not hold back the others.
+    requests = [
+        asyncio.create_task(send_alerts_command(url, key, action=REPLAY, letters=tuple(numbers))) for url in urls
+    ]
+    await asyncio.gather(*requests, return_exceptions=True)
+    count = sum(request.result()["letters"] for request in requests)
     return Answer({"replayed": count}, lambda: console.print(f"dead letters queued for redelivery: {count}"))
 
 

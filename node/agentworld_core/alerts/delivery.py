@@ -1,7 +1,7 @@
 """Alert delivery counters, and the backoff between delivery attempts.
 
 A *letter* is one alert queued for one sink. A letter that cannot be delivered becomes a *dead letter*, which is stored
-until it is redelivered or dropped.
+until it is delivered or dropped.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Counters:
 
     @property
     def died(self) -> int:
-        """How often a queued alert has become a dead letter, including those since replayed or dropped."""
+        """How often a queued alert has become a dead letter, plus the replays that have not delivered it."""
         return self.dead + self.replayed + self.dropped
 
     @property
@@ -68,3 +68,12 @@ def retry_delay_ms(failures: int, spec: DeliverySpec, *, jitter: float) -> int:
     senders from retrying at the same moment when a receiver recovers.
     """
     return round(jitter * backoff_delay(failures, initial=spec.backoff_ms, maximum=spec.max_backoff_ms))
+
+
+def is_outage(failures: int, spec: DeliverySpec, *, retry_after_ms: int) -> bool:
+    """Return whether to give up on the waiting letters of a sink that was unavailable ``failures`` times in a row.
+
+    This is the case after the last attempt, or if the delays that the sink asks for take longer than all retries would.
+    """
+    all_retries_ms = sum(retry_delay_ms(attempt, spec, jitter=1) for attempt in range(1, spec.max_attempts))
+    return failures >= spec.max_attempts or failures * retry_after_ms > all_retries_ms

@@ -5,8 +5,11 @@ state of the open alerts, before it is sent, and its letter is deleted only afte
 thus cause a duplicate but never a loss. The counters are updated in the same transactions, so
 ``accepted = delivered + waiting + dead + dropped`` always holds.
 
-A sink has at most one letter per subject (node and alert code). A newer alert replaces the waiting or dead letter, and
-the two count as one. A receiver therefore never gets a stale alert after its resolution.
+A sink has at most one letter per subject (node and alert code). A newer alert takes the place of the older one in the
+letter, and the two count as one. A receiver therefore never gets a stale alert after its resolution.
+
+A dead letter stays dead until it is delivered or dropped. A replay only gives it a *turn*, which is a place in the line
+for one more attempt. For a dead letter, ``due_ms`` is the time from which its backoff counts, or 0 for ``died_ms``.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from agentworld_node.storage.sqlite_file import SqliteFile
 log = logging.getLogger(__name__)
 
 ALERTS_FILE = "alerts.sqlite"
+MAX_ERROR_LENGTH = 1024
 MAX_DEAD_LETTERS = 1_000_000
 """Beyond this many dead letters the oldest are dropped, because the world's data needs the disk space."""
 OPEN_ALERTS_NOTE, SINK_NAMES_NOTE, REDELIVERY_NOTE, ADVICE_NOTE = "open", "sinks", "record", "advice"
@@ -54,8 +58,6 @@ _TABLES = (
         due_ms INTEGER NOT NULL
     )""",
     "CREATE INDEX waiting ON letters (sink, due_ms, number) WHERE reason = ''",
-    # This index matches the redelivery order, so finding the first candidates is fast however many dead letters exist.
-    "CREATE INDEX dead ON letters (sink, reason, attempts DESC, died_ms, number) WHERE reason <> ''",
     # A row with a sink counts its current letters by reason (empty for waiting). A row with an empty sink is a
     # cumulative total, such as "delivered".
     "CREATE TABLE counters (sink TEXT, name TEXT, value INTEGER, PRIMARY KEY (sink, name)) WITHOUT ROWID",
@@ -68,7 +70,23 @@ _TABLES = (
     "CREATE TABLE notes (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID",
 )
 _SUBJECT = "json_extract(alert, '$[1]'), json_extract(alert, '$[2]')"
-_DELETE_BY_SUBJECT = f"DELETE FROM letters WHERE sink = ? AND ({_SUBJECT}) = (?, ?)"  # noqa: S608
+_NEXT_TURN = "(SELECT coalesce(max(turn), 0) + 1 FROM letters WHERE sink = :sink AND turn > 0)"
+# The letter keeps its attempts, or an alert that repeats often would never become a dead letter. A dead letter gets a
+# turn, so that a resolution or a higher severity does not wait for the backoff of the older alert.
+_REPLACE_ALERT = f"""
+    UPDATE letters SET alert = :alert, replays = 0, turn = iif(reason = '' OR turn, turn, {_NEXT_TURN})
+    WHERE sink = :sink AND ({_SUBJECT}) = (:node, :code)
+"""  # noqa: S608
+_REPLAY_ORDER = "replays, attempts DESC, died_ms, number"
+_ADD_TURNS = (
+    "ALTER TABLE letters ADD COLUMN turn INTEGER NOT NULL DEFAULT 0",
+    "CREATE INDEX turns ON letters (sink, turn) WHERE turn > 0",
+    "DROP INDEX IF EXISTS dead",
+    # This index matches the redelivery order, so finding the first candidates is fast however many dead letters exist.
+    f"CREATE INDEX dead ON letters (sink, reason, {_REPLAY_ORDER}) WHERE reason <> ''",
+    # Releases up to 0.4.0 stored a dead letter as waiting while they replayed it.
+    f"UPDATE letters SET reason = '{RETRY_LIMIT}', died_ms = due_ms, turn = number WHERE reason = '' AND replays > 0",  # noqa: S608
+)
 # Migrate a queue from the first releases, which kept several letters per subject. The open alerts move to a note with a
 # new name, because those releases would reject its new fields.
 _MIGRATE_TO_ONE_LETTER_PER_SUBJECT = (
@@ -145,6 +163,10 @@ class AlertQueue(SqliteFile):
                     connection.execute(statement).rowcount for statement in _MIGRATE_TO_ONE_LETTER_PER_SUBJECT
                 ]
                 _add_to_counters(connection, {"dropped_for_room": superseded})
+        if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'turns'"):
+            with self._transaction() as connection:
+                for statement in _ADD_TURNS:
+                    connection.execute(statement)
 
     def _damage_error(self, reason: str) -> QueueDamaged:
         return QueueDamaged(f"cannot read the alert queue: {reason}", field="alerts", value=self._path)
@@ -181,8 +203,8 @@ class AlertQueue(SqliteFile):
         accepted = 0
         with self._transaction() as connection:
             for sink in dict.fromkeys([*sinks, *_sinks_with_letters(connection)]):
-                replaced = [connection.execute(_DELETE_BY_SUBJECT, (sink, *alert.subject)).rowcount for alert in alerts]
-                queued = [alert for alert, count in zip(alerts, replaced, strict=True) if count or sink in sinks]
+                unmatched = [alert for alert in alerts if not _replace_alert(connection, sink, alert)]
+                queued = unmatched if sink in sinks else []
                 waiting_count = min(_free_capacity(connection, sink, max_waiting), len(queued))
                 alerts_json = json.dumps([list(vars(alert).values()) for alert in queued])
                 parameters = {
@@ -196,7 +218,7 @@ class AlertQueue(SqliteFile):
                 _add_to_counters(
                     connection, {"": waiting_count, CAPACITY: len(queued) - waiting_count, RETRY_LIMIT: 0}, sink=sink
                 )
-                accepted += len(queued) - sum(replaced)
+                accepted += len(queued)
             suppressed = sum(alert.suppressed for alert in alerts)
             _add_to_counters(connection, {"accepted": accepted, "suppressed": suppressed})
             _put_note(connection, OPEN_ALERTS_NOTE, open_alerts)
@@ -212,6 +234,21 @@ class AlertQueue(SqliteFile):
         query = "SELECT sink FROM letters WHERE reason = '' GROUP BY sink HAVING min(due_ms) <= ?"
         return [sink for (sink,) in self._rows(query, now_ms)]
 
+    def next_replay(self, sink: str) -> Letter | None:
+        """Return the dead letter of a sink that has the first turn for an attempt, or None if none has a turn."""
+        rows = self._rows(f"{_SELECT_LETTERS} WHERE sink = ? AND turn > 0 ORDER BY turn LIMIT 1", sink)
+        return _parse_letter(rows[0]) if rows else None
+
+    def replaying(self) -> dict[str, int]:
+        """Return the number of dead letters that have a turn for an attempt, for each sink that has any."""
+        return dict(self._rows("SELECT sink, count(*) FROM letters WHERE turn > 0 GROUP BY sink"))
+
+    def failures(self) -> list[tuple[str, str, int]]:
+        """Return each sink that has failed letters, one of their errors, and the attempts of the waiting ones."""
+        return self._rows(
+            "SELECT sink, max(error), sum(iif(reason = '', attempts, 0)) FROM letters WHERE error <> '' GROUP BY sink"
+        )
+
     def clamp_due_times(self, *, now_ms: int, max_delay_ms: int) -> None:
         """Bring forward delivery attempts that are scheduled too late, for example after the clock was set back.
 
@@ -224,28 +261,53 @@ class AlertQueue(SqliteFile):
             connection.execute(query, (now_ms, max_delay_ms))
 
     def mark_delivered(self, letter: Letter) -> None:
-        """Delete a queued alert that its sink has accepted, and count it as delivered."""
+        """Delete a queued alert that its sink has accepted, and count it as delivered.
+
+        If a newer alert has replaced it during the attempt, that alert continues as a new waiting letter.
+        """
         with self._transaction() as connection:
-            deleted = connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,)).rowcount
-            _add_to_counters(connection, {"delivered": deleted})
+            row = connection.execute(f"{_SELECT_LETTERS} WHERE number = ?", (letter.number,)).fetchone()
+            if row is None:
+                return
+            connection.execute("DELETE FROM letters WHERE number = ?", (letter.number,))
+            _add_to_counters(connection, {"delivered": 1})
+            if (newer := _parse_letter(row).alert) != letter.alert:
+                values = (letter.sink, _encode_alert(newer), newer.raised_ms)
+                connection.execute("INSERT INTO letters (sink, alert, due_ms) VALUES (?, ?, ?)", values)
+                _add_to_counters(connection, {"": 1}, sink=letter.sink)
+                _add_to_counters(connection, {"accepted": 1})
 
     def mark_failed(self, letter: Letter, error: str, *, due_ms: int | None, now_ms: int) -> None:
         """Record a failed delivery of a queued alert, and schedule the next attempt for ``due_ms``.
 
-        If ``due_ms`` is None, the alert gets no further attempt and becomes a dead letter.
+        If ``due_ms`` is None, the alert becomes or remains a dead letter. A dead letter has then used its turn, unless
+        it was replayed again during the attempt.
         """
         if due_ms is None:
-            reason, died_ms = RETRY_LIMIT, now_ms
+            reason, died_ms, due_ms = RETRY_LIMIT, letter.died_ms or now_ms, now_ms
         else:
             reason, died_ms = "", 0
         with self._transaction() as connection:
             changed = connection.execute(
-                "UPDATE letters SET attempts = attempts + 1, due_ms = ?, reason = ?, died_ms = ?, error = ?"
-                " WHERE number = ? AND reason = ''",
-                (due_ms or 0, reason, died_ms, error[:1024], letter.number),
+                "UPDATE letters SET attempts = attempts + 1, due_ms = ?, reason = ?, died_ms = ?, error = ?,"
+                " turn = iif(replays = ?, 0, turn) WHERE number = ?",
+                (due_ms, reason, died_ms, error[:MAX_ERROR_LENGTH], letter.replays, letter.number),
             ).rowcount
             _add_to_counters(connection, {"failed": changed})
             self._trim_dead_letters(connection)
+
+    def give_up(self, sink: str, error: str, *, now_ms: int) -> None:
+        """Turn all waiting letters of an unavailable sink into dead letters."""
+        query = "UPDATE letters SET reason = ?, died_ms = ?, due_ms = 0, error = ? WHERE sink = ? AND reason = ''"
+        with self._transaction() as connection:
+            connection.execute(query, (RETRY_LIMIT, now_ms, error[:MAX_ERROR_LENGTH], sink))
+            self._trim_dead_letters(connection)
+
+    def end_backoff(self, sink: str) -> None:
+        """Make all dead letters of a sink eligible for the next run, by dating their backoff far in the past."""
+        query = "UPDATE letters SET due_ms = 1 WHERE sink = ? AND reason = ? AND reason <> '' AND replays > 0"
+        with self._transaction() as connection:
+            connection.execute(query, (sink, RETRY_LIMIT))
 
     def redeliver(
         self,
@@ -253,45 +315,47 @@ class AlertQueue(SqliteFile):
         record: RedeliveryRecord,
         *,
         sinks: Collection[str],
-        max_waiting: int,
         interval_ms: int,
         now_ms: int,
     ) -> tuple[int, RedeliveryRecord]:
-        """Requeue the dead letters (alerts whose delivery was given up) that ``policy`` selects.
+        """Give one more attempt to the dead letters that ``policy`` selects.
 
-        ``record`` describes the previous redelivery run. Return the number of requeued alerts and the record of this
-        run.
+        ``record`` describes the previous redelivery run. Return the number of selected letters and the record of this
+        run. The sinks share a run equally, so that the letters of a broken sink cannot fill it.
 
-        No sink ends up with more than ``max_waiting`` waiting alerts. An alert that fails again after a redelivery
-        backs off exponentially: it is skipped for twice ``interval_ms``, then for four times as long, and so on.
+        An alert that fails again after a redelivery backs off exponentially: it is skipped for twice ``interval_ms``,
+        then for four times as long, and so on. Letters that already have a turn are skipped too, and so is a sink that
+        is a whole run behind. If ``interval_ms`` is 0, nothing is skipped.
         """
-        query = (
-            "SELECT -attempts, died_ms, number FROM letters WHERE sink = ? AND reason = ? AND reason <> ''"
-            # A death time in the future comes from a wrong clock, so such a letter is eligible too.
-            " AND (replays = 0 OR ? - died_ms NOT BETWEEN 0 AND min(?, ? << min(replays, 20)) - 1)"
-            " ORDER BY attempts DESC, died_ms, number LIMIT ?"
-        )
+        # A time in the future comes from a wrong clock, so such a letter is eligible too.
+        query = f"""
+            SELECT replays, -attempts, died_ms, number FROM letters WHERE sink = ?1 AND reason = ?2 AND reason <> ''
+            AND (turn = 0 OR ?5 = 0)
+            AND (replays = 0 OR ?3 - iif(due_ms, due_ms, died_ms) NOT BETWEEN 0 AND min(?4, ?5 << min(replays, 20)) - 1)
+            ORDER BY {_REPLAY_ORDER} LIMIT ?6
+        """  # noqa: S608
+        if interval_ms:
+            replaying = self.replaying()
+            sinks = [sink for sink in sinks if replaying.get(sink, 0) < policy.max_per_run]
         with self._transaction() as connection:
-            candidates: dict[str, list[tuple[int, int, int]]] = {RETRY_LIMIT: [], CAPACITY: []}
+            candidates: dict[str, list[tuple[int, ...]]] = {RETRY_LIMIT: [], CAPACITY: []}
             for sink in sinks:
-                # Give each reason half of the sink's free capacity, because the choice between them is made later.
-                limit = min(policy.max_per_run + 1, (_free_capacity(connection, sink, max_waiting) + 1) // 2)
                 for reason, letters in candidates.items():
-                    values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, limit)
-                    letters.extend(connection.execute(query, values))
+                    values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, policy.max_per_run + 1)
+                    letters.extend((rank, *row) for rank, row in enumerate(connection.execute(query, values)))
             prefer_evicted = record.prefer_capacity_evicted
             chosen, prefer_evicted = choose_letters(
                 policy, *map(sorted, candidates.values()), prefer_capacity_evicted=prefer_evicted
             )
-            count = _requeue(connection, [number for _, _, number in chosen], sinks, now_ms)
+            count = len(_give_turns(connection, [number for *_, number in chosen], sinks))
             new_record = dataclasses.replace(record, last_ms=now_ms, prefer_capacity_evicted=prefer_evicted)
             _put_note(connection, REDELIVERY_NOTE, vars(new_record))
         return count, new_record
 
-    def redeliver_by_number(self, numbers: Sequence[int], *, sinks: Collection[str], now_ms: int) -> int:
-        """Requeue the dead letters with these numbers if their sink is in ``sinks``, and return their count."""
+    def redeliver_by_number(self, numbers: Sequence[int], *, sinks: Collection[str]) -> list[str]:
+        """Give one more attempt to these dead letters if their sink is in ``sinks``. Return the sink of each."""
         with self._transaction() as connection:
-            return _requeue(connection, numbers, sinks, now_ms)
+            return _give_turns(connection, numbers, sinks)
 
     def drop(self, numbers: Sequence[int]) -> int:
         """Delete the dead letters with these numbers, or all of them if ``numbers`` is empty. Return their count."""
@@ -327,20 +391,30 @@ def _free_capacity(connection: sqlite3.Connection, sink: str, max_waiting: int) 
     return max(0, max_waiting - (row[0] if row else 0))
 
 
-def _requeue(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str], now_ms: int) -> int:
-    """Queue the dead letters with these ids (``numbers``) for immediate delivery, and return their count.
+def _encode_alert(alert: Alert) -> str:
+    return json.dumps(list(vars(alert).values()))
+
+
+def _replace_alert(connection: sqlite3.Connection, sink: str, alert: Alert) -> bool:
+    """Put an alert into the sink's letter about the same subject, and return whether there is such a letter."""
+    parameters = {"sink": sink, "alert": _encode_alert(alert), "node": alert.node_id, "code": alert.code}
+    return connection.execute(_REPLACE_ALERT, parameters).rowcount > 0
+
+
+def _give_turns(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Collection[str]) -> list[str]:
+    """Line up the dead letters with these ids (``numbers``) for one attempt, in order. Return the sink of each.
 
     A dead letter is skipped if its sink is not in ``sinks``.
     """
-    # Reset the attempts. Otherwise the letter would have no retries left, and would immediately die again.
-    count = connection.execute(
-        "UPDATE letters SET reason = '', attempts = 0, died_ms = 0, due_ms = ?, replays = replays + 1"
-        " WHERE reason <> '' AND number IN (SELECT value FROM json_each(?))"
-        " AND sink IN (SELECT value FROM json_each(?))",
-        (now_ms, json.dumps(numbers), json.dumps(list(sinks))),
-    ).rowcount
-    _add_to_counters(connection, {"replayed": count})
-    return count
+    rows = connection.execute(
+        "SELECT number, sink FROM json_each(?) CROSS JOIN letters ON number = value WHERE reason <> '' ORDER BY key",
+        (json.dumps(list(dict.fromkeys(numbers))),),
+    )
+    letters = [{"number": number, "sink": sink} for number, sink in rows if sink in sinks]
+    query = f"UPDATE letters SET replays = replays + 1, turn = {_NEXT_TURN} WHERE number = :number"  # noqa: S608
+    connection.executemany(query, letters)
+    _add_to_counters(connection, {"replayed": len(letters)})
+    return [letter["sink"] for letter in letters]
 
 
 def _add_to_counters(connection: sqlite3.Connection, changes: Mapping[str, int], *, sink: str = "") -> None:

@@ -1,6 +1,6 @@
 """The alert service of a node: delivery, redelivery of dead letters, and signed commands.
 
-A dead letter is an alert whose delivery was given up. Dead letters are queued again in periodic redelivery runs, and a
+A dead letter is an alert whose delivery was given up. Periodic redelivery runs give it one more attempt each, and a
 lease (the "replay" lease) elects the process that starts them. Normally a *coordinator*, such as the operator, holds
 the lease and triggers each run with a signed command. If the coordinator misses a run, the node acquires the lease and
 starts the run itself. If no lease is configured, the node starts all scheduled runs. A user can also trigger a run at
@@ -138,7 +138,7 @@ class AlertService:
             await sleep_aligned(POLL_INTERVAL_SECONDS)
 
     async def _redeliver(self, spec: RedeliverySpec, reported: RedeliveryRecord) -> int:
-        """Requeue dead letters if a scheduled redelivery is due, and return their count.
+        """Replay dead letters if a scheduled redelivery is due, and return their count.
 
         ``reported`` is the last redelivery that the caller knows of. The schedule counts from that one or from this
         node's last one, whichever is more recent.
@@ -155,7 +155,8 @@ class AlertService:
                 self._advice = advise(previous_advice, self.counters, limit=max_waiting, now_ms=unix_ms())
                 await self.delivery.update_queue(queue.write_note, ADVICE_NOTE, dataclasses.asdict(self._advice))
                 policy = self._advice.active
-            run = partial(queue.redeliver, sinks=self.delivery.sinks(), max_waiting=max_waiting, now_ms=unix_ms())
+            sinks = [name for name in self.delivery.sinks() if not self.delivery.is_throttled(name)]
+            run = partial(queue.redeliver, sinks=sinks, now_ms=unix_ms())
             count, self.record = await self.delivery.update_queue(run, policy, record, interval_ms=spec.interval_ms)
             if count:
                 log.info("replaying %d dead letters", count)
@@ -200,17 +201,22 @@ class AlertService:
         return {"letters": count, "sinks": [dataclasses.asdict(result) for result in sink_results]}
 
     async def _redeliver_on_command(self, command: AlertsCommand) -> int:
-        """Requeue the dead letters that a command lists, and return their count.
+        """Replay the dead letters that a command lists, and return their count.
 
         If it lists none, the configured redelivery policy selects them.
         """
+        delivery, queue = self.delivery, self.delivery.queue
         if command.letters:
-            redeliver = partial(self.delivery.queue.redeliver_by_number, sinks=self.delivery.sinks(), now_ms=unix_ms())
-            return await self.delivery.update_queue(redeliver, command.letters)
+            sinks = await delivery.update_queue(queue.redeliver_by_number, command.letters, sinks=delivery.sinks())
+            delivery.resume(sinks)
+            return len(sinks)
         spec, prefer_evicted = self.settings.content.replay, command.prefer_capacity_evicted
         if not command.term:
             # A command without a term comes from a user. Run immediately, even if runs are suspended or not yet due.
             spec = dataclasses.replace(spec, interval_ms=0, suspend=False)
+            # The user has repaired a sink, so the alerts that are not dead yet need not wait for their retry either.
+            await delivery.update_queue(queue.clamp_due_times, now_ms=unix_ms(), max_delay_ms=0)
+            delivery.resume(delivery.sinks())
         reported = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=prefer_evicted, term=command.term)
         return await self._redeliver(spec, reported)
 
@@ -232,6 +238,7 @@ class AlertService:
                 await sink.send(alert)
             except SinkFailed as error:
                 return SinkState(name=name, error=error.message)
+            await self.delivery.forget_failure(name)
             return SinkState(name=name)
 
         return list(await asyncio.gather(*(test_sink(*item) for item in self.delivery.sinks().items())))

@@ -44,7 +44,6 @@ MIN_SECRET_LENGTH = 8
 
 Shorter parts are ordinary words, such as ``alerts``, that any response may contain.
 """
-"""The timeout for resolving a sink's host name. Behind a proxy, an external name may never resolve."""
 SIGNATURE_HEADER = "Agentworld-Signature"
 ALERTMANAGER_TTL_MS = 300_000
 """How long Alertmanager considers an alert active unless it is sent again."""
@@ -80,8 +79,10 @@ def create_sinks(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> di
     the directory with the sinks' secret files.
 
     A sink for Kubernetes Events finds the World as the owner of the Lease object in ``lease``. It writes to the log
-    instead if ``lease`` has no namespace.
+    instead if ``lease`` has no namespace. The web sinks add that namespace to each alert, because Worlds in different
+    namespaces can have the same name.
     """
+    origin = {"namespace": lease.namespace} if lease.namespace else {}
     sinks: dict[str, Sink] = {}
     kind_counts: Counter[str] = Counter()
     for sink in spec.sinks or (SinkSpec(log=LocalSink()),):
@@ -91,7 +92,7 @@ def create_sinks(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> di
         if isinstance(config, WebSink):
             send = {"webhook": _send_webhook, "alertmanager": _send_alertmanager}[kind]
             sinks[name] = Sink(
-                send=functools.partial(send, config, secrets, spec.timeout_ms),
+                send=functools.partial(send, config, secrets, spec.timeout_ms, origin),
                 address=content_id(f"{kind} {config.url}".encode()),
                 expires_alerts=kind == "alertmanager",
             )
@@ -136,9 +137,9 @@ async def _send_event(lease: LeaseConfig, alert: Alert) -> None:
         raise SinkFailed(str(error)) from error
 
 
-async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
+async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, origin: Mapping[str, str], alert: Alert) -> None:
     """POST an alert as JSON, with an HMAC-SHA256 signature if the sink has a secret."""
-    body = json.dumps(alert_to_json(alert)).encode()
+    body = json.dumps({**alert_to_json(alert), **origin}).encode()
     headers = {"Idempotency-Key": alert.alert_id}
     if web.secret_ref:
         # The signature covers the time, so that receivers can reject the replay of an old request.
@@ -148,7 +149,9 @@ async def _send_webhook(web: WebSink, secrets: Path, timeout_ms: int, alert: Ale
     await _post(web.url, body, headers, timeout_ms, secrets=secrets)
 
 
-async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert: Alert) -> None:
+async def _send_alertmanager(
+    web: WebSink, secrets: Path, timeout_ms: int, origin: Mapping[str, str], alert: Alert
+) -> None:
     """POST an alert to the Alertmanager v2 API, with the sink's secret as a bearer token if it has one."""
     # Always set an end time. Otherwise Alertmanager would treat a late delivery of an old alert as currently firing. It
     # rejects an end time that is earlier than the start time.
@@ -164,6 +167,7 @@ async def _send_alertmanager(web: WebSink, secrets: Path, timeout_ms: int, alert
             "world": alert.world_id,
             "node": alert.node_id,
             "severity": alert.severity,
+            **origin,
         },
         "annotations": {"summary": alert.message},
         "startsAt": _format_time(alert.started_ms),

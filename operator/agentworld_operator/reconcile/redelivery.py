@@ -40,6 +40,8 @@ REPLAY_NOW = "agentworld.dev/replay-now"
 
 CLOCK_SLACK_MS = 1_000
 """The delay between the due time and the command, because the node's clock may be slightly behind."""
+OUTCOME_DELAY_MS = 3_000
+"""The delay between a requested replay and the reconcile that publishes its outcome."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,30 +51,32 @@ class RedeliveryResult:
     statuses: Mapping[str, NodeStatus]
     """The statuses of all nodes by name, with new alert counters for the nodes that have replayed."""
     due_ms: tuple[int, ...]
-    """The times of the next replays, in Unix milliseconds."""
+    """The times of the next replays and of the check of a requested one, in Unix milliseconds."""
 
 
 async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> RedeliveryResult:
     """Start a replay on each validator that has dead letters, if one is due or the World's annotation requests it."""
     is_requested = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
-    with_dead_letters = [
-        node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead
-    ]
+    # A request also sends the alerts that are still waiting for a retry.
+    undelivered = {name for name, status in statuses.items() if status.alerts.dead or status.alerts.pending}
+    nodes = [node for name, node in scope.validators.items() if name in undelivered]
     replay = _send_replay_command if is_requested else _replay_if_due
-    answers = await asyncio.gather(*(replay(scope, node, statuses[node.name]) for node in with_dead_letters))
-    new_statuses = {
-        **statuses,
-        **{node.name: answer for node, answer in zip(with_dead_letters, answers, strict=True) if answer is not None},
-    }
+    answers = await asyncio.gather(*(replay(scope, node, statuses[node.name]) for node in nodes))
+    replayed = {node.name: answer for node, answer in zip(nodes, answers, strict=True) if answer is not None}
+    new_statuses = {**statuses, **replayed}
+    due = [_next_replay_ms(scope, node, new_statuses[node.name].alerts) for node in nodes]
     if is_requested:
         counts = {
             name: new_statuses[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses
         }
         summary = ", ".join(f"{count} from {name}" for name, count in sorted(counts.items()) if count > 0)
         message = f"replaying dead letters on request: {summary or 'none'}"
+        served = {*replayed, *(statuses.keys() - undelivered)}
+        if missed := [name for name in scope.validators if name not in served]:
+            message += f"; the request did not reach {', '.join(missed)}, so repeat it later"
         await post_world_event(scope, reasons.DEAD_LETTERS_REPLAYED, message)
         await scope.applier.remove_annotation(scope.snapshot.raw_world, REPLAY_NOW)
-    due = [_next_replay_ms(scope, node, new_statuses[node.name].alerts) for node in with_dead_letters]
+        due.append(scope.context.now_ms() + OUTCOME_DELAY_MS)
     return RedeliveryResult(statuses=new_statuses, due_ms=tuple(due_ms for due_ms in due if due_ms is not None))
 
 

@@ -122,10 +122,17 @@ class Alerting:
             self._accepted[name] |= {alert.subject: alert.alert_id for alert in raised}
 
         def replaying(*known: Any, now_ms: int, **options: Any) -> tuple[int, RedeliveryRecord]:
-            before = {letter.number: letter.reason for letter in queue.dead_letters(limit=10_000)}
+            before = {letter.number: letter.replays for letter in queue.dead_letters(limit=10_000)}
             count, record = redeliver(*known, now_ms=now_ms, **options)
-            left = Counter(letter.reason for letter in queue.dead_letters(limit=10_000))
-            self._check_fair(name, Counter(before.values()) - left, left, now_ms)
+            after = queue.dead_letters(limit=10_000)
+            if len(after) != len(before):
+                self._world.fail("CONSERVED", f"{name} no longer counts the dead letters that it replays")
+            taken = Counter(letter.reason for letter in after if letter.replays > before[letter.number])
+            left = Counter(reason for (reason,) in queue._rows("SELECT reason FROM letters WHERE turn = 0"))
+            if count:
+                self._check_fair(name, taken, left, now_ms)
+            elif self._promised.pop(name, now_ms + 1) <= now_ms:
+                self._promised[name] = now_ms
             return count, record
 
         async def for_a_coordinator(spec: RedeliverySpec, known: RedeliveryRecord) -> int:

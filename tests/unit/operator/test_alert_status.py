@@ -58,14 +58,13 @@ async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot
     assert "aurora-1" in says
     assert "webhook" in says
     assert says == text_snapshot
-    # During a replay the alerts are pending rather than dead, but they may fail again.
-    for state in (AlertsState(accepted=2, pending=2), dead, AlertsState(accepted=2, delivered=1, pending=1)):
+    for state in (dead, AlertsState(accepted=2, delivered=1, dead=1)):
         harness.nodes.alerts["aurora-1"] = state
         await harness.settle()
         assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "DeadLettersGrowing")
     assert len(harness.events("DeadLettersGrowing")) == 1
     assert harness.events("DeadLettersReplayed") == []
-    harness.nodes.alerts["aurora-1"] = AlertsState(accepted=2, delivered=2)
+    harness.nodes.alerts["aurora-1"] = AlertsState(accepted=3, delivered=2, pending=1)
     await harness.settle()
     assert harness.condition("World", "aurora", "AlertsDelivered") == ALERTS
     assert len(harness.events("DeadLettersReplayed")) == 1

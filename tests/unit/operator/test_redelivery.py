@@ -161,6 +161,18 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(tex
     assert event == text_snapshot
 
 
+async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unreachable_validators() -> None:
+    harness = await with_letters(5)
+    harness.nodes.alerts["aurora-2"] = AlertsState(accepted=1, pending=1)
+    harness.nodes.unreachable = ["aurora-3"]
+    harness.kube.merge("Lease", LEASE, {"spec": {"holderIdentity": "aurora-1", "leaseTransitions": 4}})
+    harness.kube.merge("World", "aurora", {"metadata": {"annotations": {REPLAY_NOW: "true"}}})
+    await harness.once()
+    assert sorted(command.node_id for command in harness.nodes.commands) == ["aurora-1", "aurora-2"]
+    assert "did not reach aurora-3," in harness.events("DeadLettersReplayed")[0]
+    assert harness.outcome.requeue_seconds == 3
+
+
 @pytest.mark.slow
 async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
     harness = await with_letters(5, suspend=True)

@@ -17,6 +17,7 @@ from agentworld_cli.app import FAILED, app
 from agentworld_cli.commands import dead_letters
 from tests.unit.node.alerts.test_service import alerts, now_ms
 from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.waiting import eventually
 
 
 async def run(node: RunningNode, *words: object) -> Result:
@@ -52,6 +53,9 @@ async def test_dead_letters_are_listed_shown_replayed_and_dropped(
     assert (await answer(letters, "dead-letters", "show", first))["alert"]["code"] == "code_0"
     assert "code_0" in (await run(letters, "dead-letters", "show", first)).output
     assert await answer(letters, "dead-letters", "replay", first) == {"replayed": 1}
+    service = letters.node.alerts
+    assert service is not None
+    await eventually(lambda: service.counters.delivered == 1)
     gone = await run(letters, "dead-letters", "show", first)
     assert (gone.exit_code, "not_found" in gone.output) == (FAILED, True)
     assert gone.output == text_snapshot
@@ -60,6 +64,7 @@ async def test_dead_letters_are_listed_shown_replayed_and_dropped(
     replayed = (await run(letters, "dead-letters", "replay")).output
     assert re.findall(r"\d+", replayed) == ["1"]
     assert replayed == text_snapshot
+    await eventually(lambda: service.counters.delivered == 2)
     assert await answer(letters, "dead-letters", "drop", "--all") == {"dropped": 0}
     assert (await run(letters, "dead-letters", "list")).output == text_snapshot
     assert third > second

@@ -176,8 +176,7 @@ async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver: Rece
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
         faults.codes = ["one", "two", "three"]
         await eventually(lambda: delivery.counters.failed == 1 and delivery.counters.delivered == 3)
-        looks = delivery.queue.due_sinks
-        await eventually(lambda: looks(now_ms=2**50) == ["webhook"])
+        await eventually(lambda: delivery.counters.dead == 3)
     assert len(receiver.requests) == 1
 
 

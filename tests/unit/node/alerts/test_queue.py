@@ -26,9 +26,18 @@ def alerts(count, start=0):
     ]
 
 
-def replay(queue, count, *, sinks=("log", "away", "back"), max_waiting=9, interval_ms=0, now_ms=9):
+def replay(queue, count, *, sinks=("log", "away", "back"), interval_ms=0, now_ms=9):
     policy, record = RedeliveryPolicy(max_per_run=count, max_streak=3), RedeliveryRecord(term=7)
-    return queue.redeliver(policy, record, sinks=sinks, max_waiting=max_waiting, interval_ms=interval_ms, now_ms=now_ms)
+    return queue.redeliver(policy, record, sinks=sinks, interval_ms=interval_ms, now_ms=now_ms)
+
+
+def deliver_replays(queue, sink="log"):
+    """Deliver the dead letters that have a turn, and return them in order."""
+    letters = []
+    while letter := queue.next_replay(sink):
+        letters.append(letter)
+        queue.mark_delivered(letter)
+    return letters
 
 
 def conserved(queue):
@@ -86,14 +95,17 @@ def test_due_times_far_in_the_future_are_clamped(queue):
     assert len(queue.due("log", now_ms=400, limit=2)) == 2
 
 
-def test_redelivery_resets_the_attempt_count(queue):
+def test_replay_is_one_attempt_during_which_the_letter_stays_dead(queue):
     queue.accept(alerts(1), ["log"], max_waiting=2, now_ms=5)
     queue.mark_failed(queue.due("log", now_ms=5)[0], "no answer", due_ms=None, now_ms=6)
     count, record = replay(queue, 5, now_ms=50)
     assert (count, record.last_ms, record.term) == (1, 50, 7)
     assert queue.read_note(module.REDELIVERY_NOTE) == vars(record)
-    (letter,) = queue.due("log", now_ms=50)
-    assert (letter.attempts, letter.replays) == (0, 1)
+    assert queue.dead_letters() == [queue.next_replay("log")]
+    assert queue.due("log", now_ms=50) == []
+    queue.mark_failed(queue.next_replay("log"), "no answer", due_ms=None, now_ms=51)
+    (letter,) = queue.dead_letters()
+    assert (letter.attempts, letter.replays, letter.died_ms, queue.replaying()) == (2, 1, 6, {})
     assert conserved(queue)
 
 
@@ -104,20 +116,19 @@ def test_redelivery_orders_by_attempts_then_age_and_takes_evicted_letters_last(q
     for died_ms, letter, attempts in ((2000, once, 1), (1500, thrice, 3), (2500, later, 1)):
         for left in reversed(range(attempts)):
             queue.mark_failed(letter, "no answer", due_ms=5 if left else None, now_ms=died_ms)
-    order = []
-    while replay(queue, 1, now_ms=9000 + len(order))[0]:
-        order.append(queue.due("log", now_ms=2**50, limit=9)[-1].number)
+    replay(queue, 9, now_ms=9000)
+    order = [letter.number for letter in deliver_replays(queue)]
     assert order == [thrice.number, once.number, later.number, 4]
 
 
 def test_only_dead_letters_can_be_replayed_or_dropped(queue):
     queue.accept(alerts(4), ["log"], max_waiting=1, now_ms=5)
     (waiting,), dead = queue.due("log", now_ms=5), queue.dead_letters()
-    assert queue.redeliver_by_number([waiting.number, dead[0].number, 99], sinks=["log"], now_ms=9) == 1
+    assert queue.redeliver_by_number([waiting.number, dead[0].number, 99], sinks=["log"]) == ["log"]
     assert queue.drop([waiting.number, dead[1].number, 99]) == 1
-    assert queue.drop([]) == 1
+    assert queue.drop([]) == 2
     assert queue.drop([]) == 0
-    assert (queue.counters().waiting, queue.counters().dropped) == (2, 2)
+    assert (queue.counters().waiting, queue.counters().dropped, queue.replaying()) == (1, 3, {})
     assert conserved(queue)
 
 
@@ -133,7 +144,9 @@ def test_the_queue_survives_a_restart(tmp_path):
     path = tmp_path / "alerts.sqlite"
     with AlertQueue.open(path) as queue:
         queue.accept(alerts(3), ["log"], max_waiting=2, now_ms=5, open_alerts=[1])
+        replay(queue, 1)
     with AlertQueue.open(path) as queue:
+        assert queue.replaying() == {"log": 1}
         assert queue.read_note(module.OPEN_ALERTS_NOTE) == [1]
         assert queue.read_note("nothing") is None
         assert (queue.counters().waiting, queue.counters().dead) == (2, 1)
@@ -154,10 +167,11 @@ def test_redelivery_and_due_queries_use_an_index(queue):
     queue.accept(alerts(3), ["log"], max_waiting=1, now_ms=5)
     replay(queue, 1, sinks=["log"])
     queue.due("log", now_ms=9)
+    queue.next_replay("log")
     queue._connection.set_trace_callback(None)
-    reads = [query for query in queries if query.startswith("SELECT") and "ORDER BY" in query]
+    reads = [query for query in queries if query.lstrip().startswith("SELECT") and "LIMIT" in query]
     plans = [" ".join(row[3] for row in queue._connection.execute(f"EXPLAIN QUERY PLAN {query}")) for query in reads]
-    assert len(plans) == 3
+    assert len(plans) == 4
     assert all("USING" in plan and "TEMP B-TREE" not in plan for plan in plans), plans
 
 
@@ -193,9 +207,8 @@ def test_unreachable_sink_does_not_use_the_capacity_of_other_sinks(queue):
     queue.accept(alerts(1, 4), ["back"], max_waiting=0, now_ms=6)
     now = queue.counters()
     assert (now.delivered, now.waiting, now.capacity_evicted) == (4, 2, 3)
-    assert replay(queue, 9, max_waiting=2)[0] == 1
-    assert queue.due_sinks(now_ms=9) == ["away", "back"]
-    assert {letter.sink for letter in queue.dead_letters()} == {"away"}
+    assert replay(queue, 2)[0] == 2
+    assert queue.replaying() == {"away": 1, "back": 1}, "the sinks share a run"
     assert conserved(queue)
 
 
@@ -219,8 +232,9 @@ def test_newer_alert_replaces_an_undelivered_one_with_the_same_subject(queue, is
     queue.mark_failed(queue.due("away", now_ms=5)[0], "no answer", due_ms=None if is_dead else 90, now_ms=6)
     over = about(stalled, raised_ms=50, resolved=True, until_ms=40)
     queue.accept([over], ["taken", "away"], max_waiting=2, now_ms=50)
-    replay(queue, 9, now_ms=99)
-    assert [letter.alert for letter in queue.due("away", now_ms=99, limit=9)] == [other, over]
+    assert queue.counters().dead == int(is_dead)
+    letters = queue.due("away", now_ms=99, limit=9) + deliver_replays(queue, "away")
+    assert [(letter.alert, letter.attempts) for letter in letters] == [(other, 0), (over, 1)]
     assert [letter.alert for letter in queue.due("taken", now_ms=99, limit=9)] == [over]
     assert (queue.counters().accepted, queue.counters().dropped) == (5, 0)
     assert conserved(queue)
@@ -241,7 +255,7 @@ def test_redelivery_backs_off_exponentially_up_to_a_limit(queue):
     queue.accept(alerts(1), ["log"], max_waiting=1, now_ms=0)
     minute, replayed = 60_000, []
     for now in range(24 * 60):
-        for letter in queue.due("log", now_ms=now * minute):
+        for letter in filter(None, [*queue.due("log", now_ms=now * minute), queue.next_replay("log")]):
             queue.mark_failed(letter, "too slow", due_ms=None, now_ms=now * minute)
         replayed += [now] * replay(queue, 9, interval_ms=minute, now_ms=now * minute)[0]
     pauses = [later - earlier for earlier, later in itertools.pairwise(replayed)]
@@ -252,8 +266,9 @@ def test_redelivery_backs_off_exponentially_up_to_a_limit(queue):
 def test_dead_letters_of_a_removed_sink_are_not_redelivered(queue):
     queue.accept(alerts(1), ["gone", "log"], max_waiting=0, now_ms=5)
     assert replay(queue, 9, sinks=["log"])[0] == 1
+    deliver_replays(queue)
     (left,) = queue.dead_letters()
-    assert queue.redeliver_by_number([left.number], sinks=["log"], now_ms=9) == 0
+    assert queue.redeliver_by_number([left.number], sinks=["log"]) == []
     assert queue.drop([left.number]) == 1
 
 
@@ -266,6 +281,39 @@ def test_restored_sink_gets_the_latest_version_of_its_pending_alerts(queue):
     queue.accept([over, again, new], ["log"], max_waiting=9, now_ms=50)
     queue.mark_delivered(on_its_way)
     replay(queue, 9, sinks=["gone", "log"], now_ms=99)
-    assert [letter.alert for letter in queue.due("gone", now_ms=99, limit=9)] == [over, again]
+    assert [letter.alert for letter in deliver_replays(queue, "gone") + queue.due("gone", now_ms=99, limit=9)] == [
+        over,
+        again,
+    ]
     assert [letter.alert for letter in queue.due("log", now_ms=99, limit=9)] == [over, again, new]
     assert conserved(queue)
+
+
+def test_letters_that_keep_failing_do_not_fill_every_run(queue):
+    queue.accept(alerts(3), ["log"], max_waiting=9, now_ms=5)
+    queue.give_up("log", "no answer", now_ms=6)
+    order = []
+    for _ in range(6):
+        replay(queue, 1)
+        order.append(queue.next_replay("log"))
+        queue.mark_failed(order[-1], "no answer", due_ms=None, now_ms=9)
+    assert [letter.number for letter in order] == [1, 2, 3, 1, 2, 3]
+
+
+def test_scheduled_runs_do_not_pile_up_behind_a_slow_sink(queue):
+    queue.accept(alerts(9), ["log"], max_waiting=0, now_ms=5)
+    assert [replay(queue, 2, interval_ms=1, now_ms=now_ms)[0] for now_ms in (100, 200)] == [2, 0]
+
+
+def test_letter_that_an_older_release_was_replaying_is_a_dead_letter_with_a_turn(tmp_path, monkeypatch):
+    with monkeypatch.context() as older:
+        older.setattr(module, "_ADD_TURNS", ())
+        older.setattr(module, "_replace_alert", lambda *_: False)
+        with AlertQueue.open(tmp_path / "q") as queue:
+            queue.accept(alerts(2), ["log"], max_waiting=9, now_ms=5)
+            with queue._transaction() as connection:
+                connection.execute("UPDATE letters SET replays = 1 WHERE number = 2")
+    with AlertQueue.open(tmp_path / "q") as queue:
+        assert (queue.counters().waiting, queue.counters().dead) == (1, 1)
+        assert [letter.number for letter in deliver_replays(queue)] == [2]
+        assert conserved(queue)

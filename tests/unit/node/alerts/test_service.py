@@ -147,6 +147,7 @@ async def test_manual_commands_redeliver_drop_and_test_sinks(
             second["number"]
         ]
         assert (await client.command_alerts(signed_command(REPLAY, first["number"], 99)))["letters"] == 1
+        await eventually(lambda: found.counters.delivered == 1)
         assert (await client.command_alerts(signed_command(DROP, second["number"])))["letters"] == 1
         assert (await client.command_alerts(signed_command(DROP)))["letters"] == 2
         await eventually(lambda: receiver.taken() == ["code_0"])

@@ -63,6 +63,23 @@ def test_sinks_are_named_by_kind_and_number() -> None:
     assert list(create_sinks(DeliverySpec(), secrets=Path(), lease=LeaseConfig())) == ["log"]
 
 
+@pytest.mark.parametrize(
+    ("lease", "namespace"),
+    [
+        pytest.param(LeaseConfig(kind="kubernetes", namespace="staging", name="lease"), "staging", id="cluster"),
+        pytest.param(LeaseConfig(kind="none", namespace="staging", name="lease"), "staging", id="party"),
+        pytest.param(LeaseConfig(), None, id="local"),
+    ],
+)
+async def test_web_sinks_name_the_namespace(receiver: Receiver, lease: LeaseConfig, namespace: str | None) -> None:
+    target = WebSink(url=receiver.url)
+    spec = DeliverySpec(sinks=(SinkSpec(webhook=target), SinkSpec(alertmanager=target)), timeout_ms=120_000)
+    for sink in create_sinks(spec, secrets=Path("none"), lease=lease).values():
+        await sink.send(ALERT)
+    payload, (document,) = (json.loads(body) for _, _, body in receiver.requests)
+    assert payload.get("namespace") == document["labels"].get("namespace") == namespace
+
+
 async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     spec = DeliverySpec(sinks=(SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink())))
