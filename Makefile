@@ -18,7 +18,7 @@ TIMES = $(TIMES_DIR)/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
 PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED)) \
   $(if $(ROTATE),--rotate=$(ROTATE))
-CLUSTER := hack/cluster/cluster
+CLUSTER_TOOL := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
 DEMO_VENV := $(if $(wildcard $(VENV)/.installed),$(VENV),.venv-demo)
@@ -56,7 +56,7 @@ demo: ## Run an example town on this machine, with a web UI, until Ctrl-C
 	@$(DEMO_VENV)/bin/python hack/demo.py build/demo
 
 .PHONY: demo-cluster
-demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLUSTER=current uses the cluster of your KUBECONFIG
+demo-cluster: ## A world on Kubernetes: act, verify, change keys, replay an alert; CLUSTER=current uses the cluster of your KUBECONFIG
 	@hack/setup $(DEMO_LOCK) $(DEMO_VENV)
 	@PATH="$(abspath $(DEMO_VENV))/bin:$$PATH" VENV="$(abspath $(DEMO_VENV))" hack/demo-cluster.sh
 
@@ -86,7 +86,7 @@ test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
 test-all: ## Lint, types and all tests except the long ones; needs root and Go, or Docker and kind
-	@$(CLUSTER) check
+	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@$(RUN_STAGES) --early cluster-build $(FIRST_STAGES) \
 	  cluster-build "$(PROCESS_STAGES)" --beside $(CLUSTER_STAGES) browser-tests
@@ -98,7 +98,7 @@ test-without-cluster: ## The stages of `make test-all` that need no cluster
 
 .PHONY: test-with-cluster
 test-with-cluster: ## The other stages of `make test-all`
-	@$(CLUSTER) check
+	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@hack/stages cluster-build $(CLUSTER_STAGES)
 
@@ -109,7 +109,7 @@ long: export CLUSTER_PROVIDER = local
 # The build from source has the newest Kubernetes.
 long: export CLUSTER_BUILD = source
 long: ## The tests that `make test-all` leaves out: a crash at every write, many seeds, faults on Kubernetes
-	@$(CLUSTER) check
+	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup minio
 	@hack/stages --early cluster-build \
 	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
@@ -247,19 +247,19 @@ bench: setup ## Measure the table in docs/concepts/performance.md; BENCH=town,la
 ##@ Local cluster
 .PHONY: cluster-build
 cluster-build: ## Install or compile the Kubernetes components, once (about 3 minutes, or 15 without micromamba)
-	@$(CLUSTER) build
+	@$(CLUSTER_TOOL) build
 
 .PHONY: cluster-up
 cluster-up: ## Start a local Kubernetes
-	@$(CLUSTER) up
+	@$(CLUSTER_TOOL) up
 
 .PHONY: cluster-down
 cluster-down: ## Stop the local Kubernetes and clean up after it
-	@$(CLUSTER) down
+	@$(CLUSTER_TOOL) down
 
 .PHONY: images
 images: ## Build the images of the node and the operator
-	@$(CLUSTER) image node operator
+	@$(CLUSTER_TOOL) image node operator
 
 .PHONY: release
 release: setup cluster-build ## Build all release artifacts in dist/VERSION: packages, images, chart, checksums

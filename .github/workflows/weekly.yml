@@ -20,10 +20,15 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/prepare
       # The long tests need the local cluster provider, which runs as root. Docker's firewall would drop its packets.
-      - run: |
+      # The provider is developed on cgroup v1, and the runner has v2. Its own tests tell its failures from the product's.
+      - name: Test the local provider on this runner
+        run: |
           sudo iptables --policy FORWARD ACCEPT
           sudo git config --system --add safe.directory "$PWD"
-          sudo --preserve-env env "PATH=$PATH" make long
+          sudo --preserve-env env "PATH=$PATH" CLUSTER_PROVIDER=local CLUSTER_BUILD=source make cluster
+      # Many long tests need no cluster.
+      - if: ${{ !cancelled() }}
+        run: sudo --preserve-env env "PATH=$PATH" make long
 
   oldest-dependencies:
     runs-on: ubuntu-24.04

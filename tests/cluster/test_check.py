@@ -55,13 +55,12 @@ def test_kind_needs_a_source_of_the_api_server_programs(machine: StubMachine, so
     assert check(machine) == []
 
 
-def test_kind_never_runs_helm_3(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kind_runs_helm_3_unless_it_has_helm_4(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> None:
     machine.add("helm", "echo v3.21.4")
     for name, value in machine.environment.items():
         monkeypatch.setenv(name, value)
     provider = Kind(Folders(machine.directory, "mine"))
-    with pytest.raises(ClusterError, match="make kubernetes-tools"):
-        provider.program("helm")
+    assert provider.program("helm") == str(machine.bin / "helm")
     machine.add_kubernetes_tools(environment_dir() / "bin")
     assert provider.program("helm") == str(environment_dir() / "bin" / "helm")
 

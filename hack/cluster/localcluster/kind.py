@@ -191,13 +191,12 @@ class Kind:
     def program(self, name: str) -> str:
         """Return the path of a program. Raise ClusterError if it is missing.
 
-        Helm comes from the same place as for the API server tests, because the one on the PATH may be too old.
+        The tests need Helm 4, so theirs is preferred. Any Helm on the PATH is enough to install the chart.
         """
         if name == "helm":
             toolset = kubernetes_tools.find_toolsets()[0]
-            if name in toolset.missing:
-                raise ClusterError(kubernetes_tools.describe_missing([name]))
-            return toolset.path(name)
+            if name not in toolset.missing:
+                return toolset.path(name)
         path = shutil.which(name)
         if path is None:
             raise ClusterError(f"the kind provider is selected, but {name} is not on the PATH; install it")
