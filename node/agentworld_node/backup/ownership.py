@@ -134,6 +134,15 @@ class BucketOwnership:
         return self._view.instance.is_restored and self._stored_standing() != Standing.OWNER.value
 
     @property
+    def expects_answer(self) -> bool:
+        """Whether the bucket works, and a recorded owner may not have polled it since this instance's claim."""
+        view = self._view
+        if view.standing is not Standing.CANDIDATE or view.error:
+            return self.delays_votes
+        has_owner = bool(view.owners.select(OWNER, view.instance.party))
+        return has_owner and view.waited_seconds < POLL_SECONDS + CANDIDATE_POLL_SECONDS
+
+    @property
     def inherited_height(self) -> int:
         """The height up to which a restored node takes the bucket's blocks before it votes, or 0."""
         return self._view.inherited_height or 0

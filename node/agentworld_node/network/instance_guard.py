@@ -62,6 +62,8 @@ class InstanceGuard:
     on_absence: Callable[[], None] = lambda: None
     has_original_objected: Callable[[], bool] = bool
     """Returns whether the original has shown in the bucket that it is alive."""
+    may_original_object: Callable[[], bool] = bool
+    """Returns whether the original has not had the time yet to find this instance's claim in the bucket."""
 
     def __post_init__(self) -> None:
         self._path = self.data_folder / INSTANCE_FILE
@@ -69,6 +71,7 @@ class InstanceGuard:
         self._stored = self._read()
         self._shunned = self._stored[1]
         self._write_problem = ""
+        self._has_older_peer = False
         self._search = Search(monotonic_ms())
         self.claim = self._initial_claim()
         self.network.guard = self
@@ -100,7 +103,8 @@ class InstanceGuard:
                 self._instance = self.instance()
                 self._change(self._initial_claim())
             self._store()
-            if self.claim.stage is Stage.SEARCHING and self.has_original_objected():
+            # A copy may have joined while its original was restarting, and must then make way again.
+            if self._may_be_copy() and self.has_original_objected():
                 self._enter(Stage.APART)
             elif self._is_search_over():
                 self._enter(Stage.ACTIVE)
@@ -111,7 +115,7 @@ class InstanceGuard:
         """Wait until a stream may be used, and return None. To refuse it, return a sign of life or empty bytes."""
         look_until_ms: int | None = monotonic_ms() + instances.LOOK_MS
         if not stream.has_claimed:
-            self._record(self._claimant(stream), Finding.NOTHING)  # an earlier release cannot look
+            self._record_older_peer(self._claimant(stream))
         while not stream.is_closed:
             stream.send_claim()
             peer = self._claimant(stream)
@@ -137,8 +141,9 @@ class InstanceGuard:
         """Draw the conclusions from the claim on a usable stream."""
         peer, own = self._claimant(stream), self.claim
         if instances.is_sibling(own, peer):
-            is_decided = peer.claim.stage in (Stage.ACTIVE, Stage.APART)
-            if own.stage is Stage.SEARCHING and is_decided and peer.peer_id in self._party_peer_ids():
+            is_cleared = own.stage is Stage.SEARCHING and peer.claim.stage is Stage.ACTIVE
+            is_refused = self._may_be_copy() and peer.claim.stage is Stage.APART
+            if (is_cleared or is_refused) and peer.peer_id in self._party_peer_ids():
                 self._enter(peer.claim.stage)
         elif peer.is_member and peer.claim.own_id:
             self._disconnect(peer.conflicts_with)
@@ -158,7 +163,7 @@ class InstanceGuard:
 
     def note_libp2p_peer(self, peer_id: str) -> None:
         """Record that a peer supports only libp2p, and thus cannot look for an original."""
-        self._record(self._describe(peer_id, Claim(), is_dialed=True), Finding.NOTHING)
+        self._record_older_peer(self._describe(peer_id, Claim(), is_dialed=True))
 
     def note_objection(self, stream: TlsStream, sign: bytes) -> None:
         """Handle a peer's refusal of this node's instance."""
@@ -250,10 +255,20 @@ class InstanceGuard:
         if (peer.is_member or peer.is_dialed) and peer.party != self.claim.party:
             self._search.record(peer, finding, now_ms=monotonic_ms())
 
+    def _record_older_peer(self, peer: Claimant) -> None:
+        """Count a peer of an earlier release, which cannot look for an original, as having found none."""
+        self._has_older_peer |= peer.is_member or peer.is_dialed
+        self._record(peer, Finding.NOTHING)
+
+    def _may_be_copy(self) -> bool:
+        return bool(self.claim.party) and self.claim.is_restored and self.claim.stage is not Stage.APART
+
     def _is_search_over(self) -> bool:
         # A gateway waits for its validators. It may have lost its disk, and with it the record that it is a copy.
         stage, directory = self.claim.stage, self.directory()
         if stage is not Stage.REPLACED and not (stage is Stage.SEARCHING and self.is_validator):
+            return False
+        if self._has_older_peer and self.may_original_object():
             return False
         own = [member.member_id for member in directory.members if party_of(member) == self.claim.party]
         others = [member.peer_id for member in directory.members if member.member_id not in own]

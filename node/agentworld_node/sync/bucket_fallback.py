@@ -10,6 +10,8 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
+from agentworld_client.bucket.segment_reader import UNREADABLE
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.uploader import BucketUploader
@@ -94,7 +96,7 @@ class BucketFallback:
             if started:
                 self._has_more = True
                 return ()
-        blocks = await self.bucket.request(lambda source: source.blocks(first_height))
+        blocks = await self.bucket.request(lambda source: self._read_blocks(source, first_height))
         if blocks and self.ledger.block_hash(first_height - 1) not in (None, blocks[0].block.prev_block_hash):
             blocks = ()  # they continue another copy of the world
         self._has_more = bool(blocks)
@@ -109,3 +111,13 @@ class BucketFallback:
             return ()
         log.info("fetching the blocks from height %d onward from the bucket, because no node has them", first_height)
         return blocks
+
+    async def _read_blocks(self, source: BucketSource, first_height: int) -> Sequence[BlockBundle]:
+        """Read the next blocks. Damage after its restore point does not stop a restored world, which writes nothing."""
+        try:
+            return await source.blocks(first_height)
+        except UNREADABLE as error:
+            if not self.bucket.settings.content.reached < first_height <= self.bucket.ownership.inherited_height:
+                raise
+            log.warning("continuing without the bucket's blocks from height %d on: %s", first_height, error)
+            return ()

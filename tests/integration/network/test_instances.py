@@ -7,6 +7,7 @@ import dataclasses
 import hashlib
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -178,6 +179,15 @@ async def test_an_objection_in_the_bucket_ends_a_search_that_reaches_no_peer(wor
     await copy.reaches(Stage.APART)
 
 
+async def test_an_objection_in_the_bucket_removes_a_copy_that_has_joined(world: World) -> None:
+    copy, bo = await world.start_pair(COPY)
+    gateway = await world.start("ada-gateway", COPY)
+    await gateway.connect(copy, bo)
+    copy.guard.has_original_objected = lambda: True
+    await gateway.reaches(Stage.APART)
+    await (await world.start("ada-0")).connect(bo)
+
+
 async def test_all_parties_recover_at_once(world: World) -> None:
     await (await world.start("ada-0", COPY)).connect(await world.start("bo-0", LATER_COPY))
 
@@ -232,7 +242,12 @@ async def test_a_party_recovers_beside_an_earlier_release(
     monkeypatch.setattr(instances, "STRAGGLER_MS", 0)
     bo = await world.start("bo-0", "", kind=kind)
     bo.network._context.set_alpn_protocols([handshake.ALPN_WITH_ADMISSION])
-    (await world.start("ada-0", COPY, kind="tls" if kind == "tls" else "both")).dial(bo)
+    ada = await world.start("ada-0", COPY, kind="tls" if kind == "tls" else "both")
+    ada.guard.may_original_object = waits = Mock(return_value=True)
+    ada.dial(bo)
+    await eventually(lambda: waits.call_count > 3)
+    assert ada.guard.claim.stage is Stage.SEARCHING
+    waits.return_value = False
     await eventually(bo.network.connected)
 
 

@@ -118,7 +118,10 @@ async def test_idle_original_refuses_a_copy_for_good(drill: Drill, height: int) 
 
     copy.restart()
     recovered = drill.site(OTHER_COPY)
-    await drill.run(170, copy, recovered)
+    await drill.run(70, copy, recovered)
+    assert recovered.ownership.expects_answer == bool(height)
+    await drill.run(100, copy, recovered)
+    assert not recovered.ownership.expects_answer
     assert not await recovered.may_write()
     await drill.run(30, copy, recovered)
     assert (await copy.may_write(), await recovered.may_write()) == (False, True)
@@ -303,6 +306,27 @@ async def test_copy_takes_the_newer_blocks_and_the_original_takes_none_of_the_co
             f"taken over the backup after block {last.height}" in (await client.status())["storage"]["bucket_problem"]
         )
     await original.stop()
+
+
+@pytest.mark.slow
+async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
+    alone: MemoryWorld,
+    store: MemoryStore,  # noqa: F811
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    write_key(tmp_path)
+    original = await start_as(alone, ORIGINAL, tmp_path / "original")
+    await grow(alone, "v0", 2)
+    await original.stop()
+    for item in store.list().collect():
+        if "/segments/" in item["path"] and item["path"].endswith(".gz"):
+            await store.put_async(item["path"], b"garbage")
+    monkeypatch.setattr(bucket_fallback.StateSync, "start_from_bucket", AsyncMock(return_value=False))
+    copy = await start_as(alone, COPY, tmp_path / "copy")
+    await alone.commit("v0", registrations(1, prefix="later")[1])
+    assert not copy.node.bucket.is_complete
 
 
 @pytest.mark.slow
