@@ -83,7 +83,7 @@ def connect_to_pod(kubectl: Kubectl, access: PodAccess) -> Iterator[str]:
 def _internal_port(pod: Mapping[str, Any]) -> int | None:
     """Return the internal port of a pod, or None if its node is not protected."""
     containers = (pod.get("spec") or {}).get("containers") or ()
-    ports = [port for container in containers for port in container.get("ports") or ()]
+    ports = [port for item in containers if item["name"] == "node" for port in item.get("ports") or ()]
     return next((int(port["containerPort"]) for port in ports if port.get("name") == "internal"), None)
 
 

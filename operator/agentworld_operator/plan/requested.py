@@ -10,7 +10,6 @@ from collections.abc import Callable
 
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.pod_base import Image
-from agentworld_operator.plan.pod_state import is_own
 from agentworld_operator.plan.pods import image_of
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, Object, annotation
 
@@ -28,16 +27,6 @@ def find_requested_image(pod: Object, *, desired: str, matches: HashCheck) -> st
     guesses = [desired, live, *("/".join(parts[start:]) for start in range(len(parts)))]
     guesses.append("/".join([*desired.split("/")[:-1], parts[-1]]))
     return next((guess for guess in guesses if matches(Image(reference=guess))), "")
-
-
-def with_image(template: Object, image: str) -> Object:
-    """Return a copy of a pod template in which the operator's containers have this image."""
-    containers = {
-        field: [{**item, "image": image} if is_own(item) else item for item in template["spec"][field]]
-        for field in ("initContainers", "containers")
-        if field in template["spec"]
-    }
-    return {**template, "spec": {**template["spec"], **containers}}
 
 
 def has_only_former_default_image(world: World, pod: Object, *, default: Image, matches: HashCheck) -> bool:

@@ -189,7 +189,12 @@ class TestPlugin:
         world = {"metadata": {"name": "aurora"}, "spec": {}, "status": {"access": access}}
         pod = {
             "metadata": {"name": "aurora-0", "labels": {}},
-            "spec": {"containers": [{"ports": [{"name": "internal", "containerPort": 8081}]}]},
+            "spec": {
+                "containers": [
+                    {"name": name, "ports": [{"name": "internal", "containerPort": port}]}
+                    for name, port in (("sidecar", 15000), ("node", 8081))
+                ]
+            },
             "status": {"phase": "Running"},
         }
         cluster = Cluster(tmp_path)

@@ -145,6 +145,8 @@ class FakeNodes:
         self.readiness: dict[str, bool] = {}
         """The readiness that the kubelet reports for individual pods, regardless of the state of their nodes."""
         self.disconnected_pairs: list[set[str]] = []
+        self.unschedulable: set[str] = set()
+        """The names of the pods for which the scheduler finds no machine."""
         self.lost_machines: dict[str, str] = {}
         """The claims whose volume is on an unschedulable machine: claim uid -> timestamp since when."""
         self.sync_reason = ""
@@ -378,6 +380,8 @@ class FakeNodes:
                 self.kube.objects.get(("PersistentVolumeClaim", "default", claim)) for claim in claims if claim
             ]
             since = next((self.lost_machines.get(claim["metadata"]["uid"]) for claim in claim_objects if claim), None)
+            if name in self.unschedulable:
+                since = pod["metadata"]["creationTimestamp"]
             if since is not None and name not in self.nodes:
                 message = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity."
                 condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}

@@ -6,13 +6,20 @@ Such a volume is abandoned only if the other validators have all of its blocks.
 from __future__ import annotations
 
 import re
+from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
+from agentworld_operator.errors import KubernetesError
+from agentworld_operator.plan.kube_nodes import accepts_pod, parse_kube_node
+from agentworld_operator.resources.objects import SELECTED_NODE, Object
 from tests.unit.operator.harness import Harness, running
+
+TAINT = {"key": "team", "value": "a", "effect": "NoSchedule"}
+POD, VOLUME_PROBE, ROOM_PROBE = "aurora-3", "aurora-3.volume.canary", "aurora-3.room.canary"
 
 
 def lose_machine(harness: Harness, *names: str) -> None:
@@ -121,3 +128,94 @@ async def test_validator_on_a_new_volume_reports_the_member_that_it_waits_for() 
     harness.nodes.sync_reason = f"{VOTE_RECORD_LOST}, so it waits for aurora-2 to report its earlier votes"
     await harness.settle()
     assert harness.message("Validator", "aurora-3", "Ready") == harness.nodes.sync_reason
+
+
+def machine(ready: str = "True", **spec: Any) -> Object:
+    return {"metadata": {}, "spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready}]}}
+
+
+@pytest.mark.parametrize(
+    ("node", "tolerations", "accepts"),
+    [
+        (machine(), [], True),
+        (machine("Unknown"), [], False),
+        (machine(unschedulable=True), [], False),
+        (machine(unschedulable=True), [{"operator": "Exists"}], True),
+        (machine(taints=[TAINT]), [], False),
+        (machine(taints=[TAINT]), [TAINT], True),
+        (machine(taints=[TAINT]), [{**TAINT, "value": "b"}, {**TAINT, "effect": "NoExecute"}], False),
+        (machine(taints=[{**TAINT, "effect": "PreferNoSchedule"}]), [], True),
+    ],
+)
+def test_ready_machine_accepts_a_pod_that_tolerates_it(node: Object, tolerations: list[Object], accepts: bool) -> None:
+    assert accepts_pod(parse_kube_node(node), {"spec": {"tolerations": tolerations}}) == accepts
+
+
+async def pending_on(node: Object | None, *unschedulable: str) -> Harness:
+    """Return a World with an unschedulable validator whose volume is on ``node``, which is unreadable if None."""
+    harness = await running(4)
+    if node is not None:
+        harness.kube.paths["/api/v1/nodes/node1"] = node
+    harness.kube.merge("PersistentVolumeClaim", POD, {"metadata": {"annotations": {SELECTED_NODE: "node1"}}})
+    harness.nodes.unschedulable = {POD, *unschedulable}
+    harness.kube.remove("Pod", POD)
+    return harness
+
+
+async def is_given_up_after(harness: Harness, *, minutes: int) -> bool:
+    for delay_ms in (0, 0, minutes * 60_000, 0):
+        harness.now_ms += delay_ms
+        await harness.once()
+    return bool(harness.events("VolumeGivenUp"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("node", "unschedulable"),
+    [
+        pytest.param(None, [], id="an unreadable machine is full"),
+        pytest.param(machine(unschedulable=True), [], id="the other machines of the zone are full"),
+        pytest.param(machine(unschedulable=True), [VOLUME_PROBE, ROOM_PROBE], id="the cluster is full"),
+    ],
+)
+async def test_volume_is_kept_if_the_pod_lacks_room(node: Object | None, unschedulable: list[str]) -> None:
+    harness = await pending_on(node, *unschedulable)
+    assert not await is_given_up_after(harness, minutes=10)
+    harness.nodes.unschedulable.clear()
+    harness.nodes.step()
+    await harness.once()
+    assert not {VOLUME_PROBE, ROOM_PROBE} & {*harness.kube.names("Pod")}
+
+
+@pytest.mark.slow
+async def test_wait_for_room_does_not_count_as_an_outage_of_the_machine() -> None:
+    harness = await pending_on(machine(), VOLUME_PROBE)
+    assert not await is_given_up_after(harness, minutes=60)
+    assert "uncordon" not in harness.message("World", "aurora", "Degraded")
+    harness.kube.paths["/api/v1/nodes/node1"] = machine("Unknown")
+    assert not await is_given_up_after(harness, minutes=3)
+    assert await is_given_up_after(harness, minutes=2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("status", "phase", "moves"), [(404, "Bound", True), (403, "Bound", False), (403, "Lost", True)]
+)
+async def test_machine_and_claim_decide_if_probes_are_refused(
+    monkeypatch: pytest.MonkeyPatch, status: int, phase: str, moves: bool
+) -> None:
+    harness = await pending_on(None)
+    harness.kube.merge("PersistentVolumeClaim", POD, {"status": {"phase": phase}})
+    put = harness.kube.put
+
+    def admit(obj: Object) -> Object:
+        if obj["metadata"]["name"] in (VOLUME_PROBE, ROOM_PROBE):
+            raise KubernetesError("exceeded quota", status=403)
+        return put(obj)
+
+    async def read_path(path: str) -> bytes:
+        raise KubernetesError(f"GET {path}", status=status)
+
+    monkeypatch.setattr(harness.kube, "put", admit)
+    monkeypatch.setattr(harness.kube, "read_path", read_path)
+    assert await is_given_up_after(harness, minutes=10) == moves
