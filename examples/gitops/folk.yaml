@@ -11,7 +11,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: folk}
-      annotations: {world: town}  # kustomize updates this name if an overlay renames the World
+      annotations:
+        kubectl.kubernetes.io/default-container: folk
+        world: town  # kustomize updates this name if an overlay renames the World
     spec:
       automountServiceAccountToken: false
       securityContext:

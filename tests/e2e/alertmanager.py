@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from localcluster.images import from_scratch
+from tests.e2e.kube import Cluster
+
+ALERTMANAGER = "localhost/alertmanager:debian"
 PACKAGES_DIR = Path(__file__).parents[2] / "build/peers/prometheus-alertmanager"
 PROGRAM = "usr/bin/prometheus-alertmanager"
 CONFIG = "global: {resolve_timeout: 1h}\nroute: {receiver: none}\nreceivers: [{name: none}]\n"
@@ -28,6 +33,12 @@ def alertmanager_root() -> Path:
             subprocess.run(["dpkg", "-x", package, root], check=True, timeout=120)
     (root / "config.yml").write_text(CONFIG)
     return root
+
+
+def load_alertmanager(cluster: Cluster) -> None:
+    """Build the image ALERTMANAGER, which listens on port 9093, and load it."""
+    from_scratch(ALERTMANAGER, alertmanager_root(), ["--entrypoint", json.dumps(alertmanager_command(":9093"))])
+    cluster.tool("load", ALERTMANAGER)
 
 
 def alertmanager_command(address: str) -> list[str]:

@@ -13,6 +13,8 @@ from typing import Any
 
 Body = dict[str, Any]
 
+PAUSE_IMAGE = "registry.k8s.io/pause:3.10"
+
 
 def create_node_port_service(service: Body) -> Body:
     """Return a NodePort Service for the same pods. It is garbage-collected together with the original Service."""

@@ -15,13 +15,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
 from pathlib import Path
+from string import Template
 from typing import Any
 
 import yaml
 
 from localcluster.cli import provider_for
+from localcluster.images import add_name
 from localcluster.processes import signal_process
-from localcluster.settings import folders
+from localcluster.settings import PAUSE_IMAGE, folders
 from tests import readme, waiting
 from tests.e2e import kind_access
 from tests.e2e.api_reader import ApiReader, CommandFailed
@@ -34,6 +36,11 @@ VERSION = yaml.safe_load(Path(CHART, "Chart.yaml").read_text(encoding="utf-8"))[
 IMAGES = {target: f"{REGISTRY}/agent-world/{target}:{VERSION}" for target in ("node", "operator")}
 SYSTEM = "agent-world"
 OPERATOR = "app.kubernetes.io/name=agent-world"
+
+ORIGIN, MIRROR = f"{REGISTRY}/agent-world/", f"{REGISTRY}/mirror/"
+SIDECAR = "injected"
+REWRITTEN_MEMORY = "33Mi"
+FULL_MACHINE = "full"
 
 POLL_SECONDS = 0.3
 TIMEOUT_SECONDS = 300
@@ -104,17 +111,20 @@ class Cluster:
         """Either "local" or "kind"."""
         return self.tool("provider").strip()
 
+    def first_machine(self) -> Body:
+        """Return the first Node that has a kubelet."""
+        return self.api.find("nodes", "default", f"kubernetes.io/hostname!={FULL_MACHINE}")[0]
+
     def host_address(self) -> str:
         """Return the IP address at which the cluster's pods reach this machine."""
-        nodes = json.loads(self.kubectl("get", "nodes", "-o", "json"))["items"]
-        addresses = {row["type"]: row["address"] for row in nodes[0]["status"]["addresses"]}
+        addresses = {row["type"]: row["address"] for row in self.first_machine()["status"]["addresses"]}
         return str(addresses["InternalIP"]).rpartition(".")[0] + ".1"
 
     def start(self) -> None:
         """Start the cluster, build and load our images, and install the operator."""
         self.tool("up")
-        self.tool("image", "--tag", VERSION, *IMAGES)
-        self.tool("load", *IMAGES.values())
+        self.build_images(VERSION, *IMAGES)
+        self.make_untidy()
         if self.tool("helm", "list", "-n", SYSTEM, "--short").strip():
             # A cluster that was kept from an earlier run has an operator, which must restart to use the new image.
             self.install()
@@ -122,6 +132,39 @@ class Cluster:
         else:
             self._install_from_readme()
         self.wait_operator()
+
+    def build_images(self, tag: str, *targets: str) -> None:
+        """Build targets of the Dockerfile, and load them."""
+        self.tool("image", "--tag", tag, *targets)
+        self.load_mirrored(*(f"{ORIGIN}{target}:{tag}" for target in targets))
+
+    def load_mirrored(self, *images: str) -> None:
+        """Load our images only under their names in the mirror, so that no pod runs unless admission changed it."""
+        for image in images:
+            if self.provider == "kind":
+                _run(["docker", "tag", image, mirrored(image)])
+            else:
+                add_name(image, mirrored(image))
+        self.tool("load", *map(mirrored, images))
+
+    def make_untidy(self) -> None:
+        """Apply untidy.yaml, and wait until admission changes new pods."""
+        resources = self.kubectl("api-resources", "--api-group=admissionregistration.k8s.io")
+        served = re.search(r"^mutatingadmissionpolicies +(\S+)", resources, re.MULTILINE)
+        assert served, "the cluster has no MutatingAdmissionPolicy; recreate it, on kind with Kubernetes 1.36 or newer"
+        manifests = Template(Path(__file__).with_name("untidy.yaml").read_text(encoding="utf-8")).substitute(
+            admission_api=served[1],
+            origin=ORIGIN,
+            mirror=MIRROR,
+            memory=REWRITTEN_MEMORY,
+            sidecar=SIDECAR,
+            pause_image=kind_access.PAUSE_IMAGE if self.provider == "kind" else PAUSE_IMAGE,
+            python_image=mirrored(IMAGES["node"]),
+            full_machine=FULL_MACHINE,
+        )
+        _run([*self.kubectl_command, "apply", "-f", "-"], manifests)
+        probe = ("run", "probe", f"--image={IMAGES['node']}", "--dry-run=server", "-o", "json")
+        wait_until("admission to change pods", lambda: MIRROR in self.kubectl(*probe))
 
     def _install_from_readme(self) -> None:
         """Run the README's installation commands with two substitutions: the registry, and ``docker``.
@@ -384,7 +427,7 @@ class RunningWorld:
             node_port = kind_access.create_node_port_service(service)
             self.namespace.apply(node_port)
             node_port = self.namespace.get("service", node_port["metadata"]["name"])
-            return kind_access.node_port_url(node_port, self.namespace.find("nodes")[0])
+            return kind_access.node_port_url(node_port, self.namespace.cluster.first_machine())
         spec = service["spec"]
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
@@ -409,6 +452,17 @@ class RunningWorld:
                 yield f"http://127.0.0.1:{port.group(1)}"
             finally:
                 os.killpg(process.pid, signal.SIGTERM)
+
+
+def mirrored(image: str) -> str:
+    """Return the name that admission gives one of our images."""
+    return image.replace(ORIGIN, MIRROR)
+
+
+def own_container(pod: Body) -> Body:
+    """Return the container of a pod that admission did not inject."""
+    (container,) = (row for row in pod["spec"]["containers"] if row["name"] != SIDECAR)
+    return dict(container)
 
 
 def _condition_of(resource: Body, condition: str) -> Body:

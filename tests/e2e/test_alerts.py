@@ -8,13 +8,11 @@ from contextlib import contextmanager
 import pytest
 
 from agentworld_client.util.clock import unix_ms
-from localcluster.images import from_scratch
-from tests.e2e.alertmanager import alertmanager_command, alertmanager_root
+from tests.e2e.alertmanager import ALERTMANAGER, alertmanager_command, load_alertmanager
 from tests.e2e.kube import IMAGES, SYSTEM, TIMEOUT_SECONDS, Body, Cluster, Namespace, RunningWorld, wait_until, world
 
 pytestmark = pytest.mark.long
 
-ALERTMANAGER = "localhost/alertmanager:debian"
 HOOK = """
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -31,9 +29,6 @@ REVOCATION = {
     "reconcileInterval": "2s",
     "alerts": {"suppressWindow": "5s"},
     "delivery": {
-        "maxAttempts": 2,
-        "backoff": "1s",
-        "maxBackoff": "1s",
         "sinks": [{"alertmanager": {"url": "http://alertmanager:9093"}}, {"webhook": {"url": "http://hook:9093"}}],
     },
 }
@@ -69,8 +64,7 @@ def receiver(name: str, image: str, command: list[str]) -> Body:
 @pytest.fixture(scope="module")
 def ward(cluster: Cluster) -> Iterator[RunningWorld]:
     """A world with two alert sinks: a running Alertmanager, and a webhook that has no pod yet."""
-    from_scratch(ALERTMANAGER, alertmanager_root(), ["--workingdir", "/"])
-    cluster.tool("load", ALERTMANAGER)
+    load_alertmanager(cluster)
     namespace = Namespace(cluster, "ward")
     namespace.create()
     command = alertmanager_command(":9093")
@@ -144,5 +138,5 @@ def test_dead_letters_are_redelivered_at_the_configured_interval_even_without_th
         ward.wait("a replay", lambda: alerts("last_ms") > [now_ms])
         namespace.apply(receiver("hook", IMAGES["node"], ["/opt/agent-world/bin/python", "-c", HOOK]))
         ward.wait("all arrive", lambda: alerts("dead", "pending") == [0, 0])
-        ward.wait("the hook has them", lambda: "reconcile_silent" in namespace.kubectl("logs", "hook"))
+        ward.wait("the hook has them", lambda: "reconcile_silent" in namespace.kubectl("logs", "hook", "-c", "hook"))
     ward.wait("the World says so", lambda: ward.status["deadLetters"] == 0)

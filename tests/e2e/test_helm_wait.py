@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.e2e.api_reader import CommandFailed
-from tests.e2e.kube import TIMEOUT_SECONDS, Body, Namespace, RunningWorld, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Body, Namespace, RunningWorld, own_container, world
 from tests.unit.operator.deployment_tools import verdict
 
 RULES = 'from agentworld import on\n\n\n@on("lake.fish")\ndef fish(state, action):\n    return 1\n'
@@ -56,7 +56,7 @@ def test_helm_waits_for_each_change_and_fails_on_a_bad_image(namespace: Namespac
     release.deploy()
     for pod in namespace.find("pods", "app.kubernetes.io/component in (validator,gateway)"):
         if "deletionTimestamp" not in pod["metadata"]:
-            assert pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] == "11m"
+            assert own_container(pod)["resources"]["requests"]["cpu"] == "11m"
     assert pond.status["phase"] == "Ready"
 
     old_key_id = namespace.status("awk", "signing")["activeKeyId"]

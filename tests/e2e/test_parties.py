@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_supervisor.world_dir import WorldDir
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, own_container, world
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties
 from tests.integration.blackbox.machines import run
@@ -139,7 +139,7 @@ class SharedWorld:
 
         def has_new_image() -> bool:
             pod = self.namespace.get("pod", f"{NAME}-0")
-            return pod["spec"]["containers"][0]["image"].endswith(":second")
+            return own_container(pod)["image"].endswith(":second")
 
         self.own.wait("its turn has come", has_new_image, seconds=4 * TIMEOUT_SECONDS, pause=3)
         self.wait_all_vote(4)
@@ -167,7 +167,7 @@ def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     if namespace.cluster.provider != "local":
         pytest.skip("hosts can join only the local provider's network; run `CLUSTER_PROVIDER=local make e2e` as root")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the kubectl plugin
-    addresses = namespace.find("nodes")[0]["status"]["addresses"]
+    addresses = namespace.cluster.first_machine()["status"]["addresses"]
     node_ip = next(item["address"] for item in addresses if item["type"] == "InternalIP")
     with ExitStack() as stack:
         names = ("ada", "bo", "cy", "di")
@@ -211,7 +211,7 @@ def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal
 @pytest.mark.long
 def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(shared: SharedWorld) -> None:
     (ada, bo, cy, _), namespace, pod = shared.hosts, shared.namespace, f"{NAME}-0"
-    namespace.cluster.tool("image", "--tag", "second", "--load", "node")
+    namespace.cluster.build_images("second", "node")
     shared.found()
 
     def may_be_drained() -> bool:
@@ -241,7 +241,7 @@ def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(sha
 @pytest.mark.timeout(3600 + AWAY_SECONDS)
 def test_shared_world_survives_equivocation_upgrades_of_all_parties_and_a_long_absence(shared: SharedWorld) -> None:
     ada, bo, cy, di = shared.hosts
-    shared.namespace.cluster.tool("image", "--tag", "second", "--load", "node")
+    shared.namespace.cluster.build_images("second", "node")
     for host in shared.hosts:
         host.code = EARLIER
     shared.found()

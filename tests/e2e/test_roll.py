@@ -11,7 +11,7 @@ import pytest
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
 from agentworld_core.ids import peer_id_of
-from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, four_validators, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, four_validators, own_container, world
 from tests.e2e.test_faults import checked_traffic, wait_for_commit
 
 pytestmark = pytest.mark.long
@@ -52,7 +52,7 @@ def test_image_resource_identity_and_port_changes_roll_out_without_failed_action
     tide: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     namespace, took, identity = tide.namespace, list[float](), generate()
-    namespace.cluster.tool("image", "--tag", "second", "--load", "node")
+    namespace.cluster.build_images("second", "node")
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"}}
     namespace.apply({**secret, "stringData": {"identity.pem": identity.pem().decode()}})
     with checked_traffic(tide) as traffic:
@@ -70,7 +70,7 @@ def test_image_resource_identity_and_port_changes_roll_out_without_failed_action
         took.append(wait_rolled(tide, first))
         second = uids(tide)
         for pod in namespace.find("pods", "agentworld.dev/world=tide,agentworld.dev/validator"):
-            (container,) = pod["spec"]["containers"]
+            container = own_container(pod)
             assert container["image"].endswith(":second")
             assert container["resources"]["requests"]["cpu"] == "11m"
         tide.wait("it has its identity", lambda: tide.node("tide-2").get("peer_id") == peer_id_of(identity.public_key))

@@ -9,7 +9,18 @@ from pathlib import Path
 import pytest
 
 from tests.archives import extract
-from tests.e2e.kube import IMAGES, REGISTRY, REPOSITORY, SYSTEM, VERSION, Cluster, Namespace, world
+from tests.e2e.kube import (
+    IMAGES,
+    REGISTRY,
+    REPOSITORY,
+    SYSTEM,
+    VERSION,
+    Cluster,
+    Namespace,
+    mirrored,
+    own_container,
+    world,
+)
 from tests.e2e.test_faults import checked_traffic
 from tests.e2e.test_roll import uids, wait_rolled
 from tests.e2e.town import Town
@@ -39,7 +50,8 @@ def old_cluster(cluster: Cluster, release: Path) -> Iterator[Cluster]:
     old.tool("down", "--purge")
     try:
         old.tool("up")
-        old.tool("load", *IMAGES.values(), *(image.replace(VERSION, RELEASE) for image in IMAGES.values()))
+        old.load_mirrored(*IMAGES.values(), *(image.replace(VERSION, RELEASE) for image in IMAGES.values()))
+        old.make_untidy()
         values = f"global.imageRegistry={REGISTRY},image.tag={RELEASE},node.image.tag={RELEASE}"
         chart = str(release / "charts/agent-world")
         old.tool("helm", "install", "agent-world", chart, "-n", SYSTEM, "--create-namespace", "--set", values)
@@ -64,9 +76,8 @@ def test_chart_upgrade_loses_no_action_and_enables_world_modules(old_cluster: Cl
     print(f"rolled out in {seconds:.0f} s, with {len(traffic.committed)} acknowledged actions")
     assert traffic.refused == []
     assert town.status["genesisHash"] == genesis_hash
-    assert {namespace.get("pod", name)["spec"]["containers"][0]["image"] for name in town.validators()} == {
-        IMAGES["node"]
-    }
+    images = {own_container(namespace.get("pod", name))["image"] for name in town.validators()}
+    assert images == {mirrored(IMAGES["node"])}
 
     with town.under_load():
         town.edit("gitops/world.yaml", "replicas: 1", "replicas: 4")

@@ -88,6 +88,9 @@ def _api_server_command(folders: Folders, addresses: Addresses) -> list[str]:
         f"--service-cluster-ip-range={addresses.service_network}",
         "--authorization-mode=Node,RBAC",
         "--enable-admission-plugins=NodeRestriction",
+        # Mutating admission policies are on by default only since Kubernetes 1.36.
+        "--feature-gates=MutatingAdmissionPolicy=true",
+        "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
         "--allow-privileged=true",
         f"--client-ca-file={pki}/ca.crt",
         f"--tls-cert-file={pki}/apiserver.crt",

@@ -134,6 +134,11 @@ def ensure_archive(image: str, archive_dir: Path) -> Path:
     return target
 
 
+def add_name(name: str, alias: str) -> None:
+    """Give an image in buildah's store another name."""
+    run(_buildah("tag", name, alias))
+
+
 def pack(name: str, target: Path) -> None:
     """Export an image from buildah's store to an archive, which is replaced atomically."""
     target.parent.mkdir(parents=True, exist_ok=True)
