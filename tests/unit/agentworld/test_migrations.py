@@ -58,6 +58,10 @@ def read(state, action):
 def count(state):
     state["beats"] += 1
 
+@on_event("step.beat")
+def note_beat(state, event):
+    state["noted"] = True
+
 @on_event("agent.moved")
 def repair(state, event):
     accounts["a3"]["children"] = 1
@@ -90,9 +94,11 @@ def test_actions_and_beat_rules_wait_until_all_migrations_have_finished(scripts,
             world.agent("ada").act("bank.read")
         world.step(ms=1000)
     assert world.module_state("bank")["beats"] == 0
+    assert "noted" not in world.module_state("bank")
     world.step(ms=3000)
     assert world.agent("ada").act("bank.read").results == {"bank": [60, 30, 20, 15, 12, 6]}
     assert world.module_state("bank")["beats"] == 3
+    assert world.module_state("bank")["noted"]
 
 
 def test_new_world_does_not_wait_for_migrations(scripts, native):
@@ -179,7 +185,7 @@ def endless(state):
 
 
 SHOP = """\
-from agentworld import migration, on, rows, start, view
+from agentworld import migration, on, rows, start
 items = rows("items")
 {migrations}
 start({start})
@@ -261,3 +267,15 @@ def test_in_new_worlds_is_rejected_where_it_cannot_work():
     for start, migrations in (([200], CENTS), ({}, CENTS.replace("False", '"no"'))):
         with pytest.raises(InvalidField, match="in_new_worlds"):
             build_script("shop.py", SHOP.format(start=start, migrations=migrations).encode())
+
+
+def test_a_view_sees_both_shapes_during_a_migration(scripts, tmp_path):
+    (tmp_path / "bank.py").write_text(f"""from agentworld import view
+{NEW}
+@view
+def see(state, agent):
+    return ["coins" in account for account in accounts.values()]
+""")
+    world = upgrade([scripts[0], tmp_path / "bank.py"], [1, 2, 3], native=False)
+    world.step(ms=1000)
+    assert "[True, True, False]" in str(world.view("ada"))
