@@ -102,8 +102,10 @@ def test_a_reset_keeps_the_source_and_deletes_the_deployment(tmp_path: Path) -> 
 
 
 def test_a_restore_keeps_the_modules_that_the_user_passes() -> None:
-    manifests = parse(world(1), module(), source())
-    assert restore._adapt_for_resume(manifests, Mock(is_past=False)) == manifests
+    documents = [("world.yaml", item) for item in (world(1), module(), source())]
+    plan = Mock(manifests=(), point=Mock(is_past=False), topology=declared(world(1)).topology())
+    resumed = restore.build_resumed_manifests(plan, documents, location=Mock(), has_height=False)
+    assert resumed == parse_documents(documents)
 
 
 def test_the_key_backup_has_no_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
