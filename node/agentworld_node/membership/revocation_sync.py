@@ -52,6 +52,8 @@ MAX_ABSENCE_SECONDS = 5.0
 """After this long without a connection to a peer, or with this process suspended, revocations may have been missed."""
 # A member's checkpoint, and this node's last sync with a member, are stale after this many checkpoint intervals.
 MISSED_CHECKPOINTS = 10
+# A member without a connection is unresponsive if no peer has relayed a checkpoint of it for this many intervals.
+MISSED_RELAYS = 2
 CHECKPOINT_LIMIT = 1024
 MAX_COMPARISON_SECONDS = 30.0
 """The report waits this long for one member, which could trickle its response. The sync itself has no such limit."""
@@ -150,6 +152,7 @@ class RevocationComparer:
         self._spawner = Spawner()
         self._last_connected_at: dict[str, float] = {}  # by peer id: when the peer was last seen connected
         self._synced_at: dict[str, float] = {}  # by peer id: when it last had no revocation that is missing here
+        self._heard_at: dict[str, float] = {}  # by member id: when its newest checkpoint arrived
         self._syncing: set[str] = set()
         self._announced_at = float("-inf")
 
@@ -307,7 +310,10 @@ class RevocationComparer:
 
     def _on_checkpoint(self, checkpoint: RevocationCheckpoint) -> None:
         """Sync key revocations with a connected member if the hash in its ``checkpoint`` differs from this node's."""
-        member = next((member for member in self._other_members() if member.member_id == checkpoint.node_id), None)
+        members = {member.member_id: member for member in self._other_members()}
+        self._heard_at[checkpoint.node_id] = time.monotonic()
+        self._heard_at = {member_id: at for member_id, at in self._heard_at.items() if member_id in members}
+        member = members.get(checkpoint.node_id)
         if member is None or member.peer_id not in self._last_connected_at:
             return
         if checkpoint.set_hash == self.keyring.revocations.hash:
@@ -376,12 +382,19 @@ class RevocationComparer:
 
         The outcome is "in_sync", "diverged", or "silent" if the member does not respond.
         """
+        is_connected = member.peer_id in self._last_connected_at
+        quiet_seconds = time.monotonic() - self._heard_at.get(member.member_id, float("-inf"))
+        if (
+            not is_connected
+            and quiet_seconds > MISSED_RELAYS * spec.checkpoint_interval_ms / 1000 + MAX_ABSENCE_SECONDS
+        ):
+            return "silent", 0  # the last checkpoint of a stopped member would count as a response for minutes
         checkpoint = self._checkpoints.newest.get(member.member_id)
         if (
             checkpoint is None
             or checkpoint.announced_at_ms < unix_ms() - MISSED_CHECKPOINTS * spec.checkpoint_interval_ms
         ):
-            if member.peer_id not in self._last_connected_at:
+            if not is_connected:
                 return "silent", 0
         elif checkpoint.set_hash == self.keyring.revocations.hash:
             return "in_sync", 0
