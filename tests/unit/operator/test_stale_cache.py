@@ -88,7 +88,8 @@ async def test_no_key_is_revoked_for_an_edit_that_was_taken_back() -> None:
 async def test_no_volume_is_deleted_that_has_been_bound_in_the_meantime() -> None:
     harness = await running(1)
     too_small = {"volumeName": None, "resources": {"requests": {"storage": "1Mi"}}}
-    unbound = {"spec": too_small, "status": {"phase": "Pending"}}
+    unbound: dict[str, object] = {"spec": too_small, "status": {"phase": "Pending"}}
+    unbound["metadata"] = {"annotations": {"agentworld.dev/requested-storage": "/1Mi"}}
     bound = {"spec": {"volumeName": "volume"}, "status": {"phase": "Bound"}}
     async with lagging(harness) as operator:
         show(operator, harness.kube.merge("PersistentVolumeClaim", "aurora-0", unbound))
