@@ -127,7 +127,8 @@ class DeliverySpec:
 
     #: Maximum number of alerts that are queued for one sink. Alerts that do not fit become dead letters.
     max_pending: Annotated[int, integer(1, 65_536)] = 256
-    #: Number of delivery attempts after which an alert becomes a dead letter.
+    #: Number of delivery attempts after which an alert becomes a dead letter. The alerts for an unavailable sink share
+    #: their attempts.
     max_attempts: Annotated[int, integer(1, 100)] = 5
     #: Upper bound of the delay after the first failed attempt. The bound doubles with each further failure, and the
     #: actual delay is chosen at random below it.

@@ -294,3 +294,11 @@ def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost() -> None
     said = {name: {**EMPTY, "progress": STUCK} for name in NAMES}
     assert "No data is lost" in conditions_of(situation(reached=0, said=said))["Moving"].message
     assert "No data is lost" not in conditions_of(situation(reached=7, said=said))["Moving"].message
+
+
+@pytest.mark.parametrize(("version", "reason"), [("0.4.0", "DeadLettersGrowing"), ("0.5.0", "AsExpected")])
+def test_pending_alerts_count_as_replayed_dead_letters_only_on_older_nodes(version: str, reason: str) -> None:
+    before = serialized(conditions_of(situation(dead_letters={"aurora-1": (2, 0)})))
+    now = situation(dead_letters={"aurora-1": (0, 2)})
+    statuses = {name: dataclasses.replace(status, version=version) for name, status in now.statuses.items()}
+    assert conditions_of(dataclasses.replace(now, statuses=statuses), before)["AlertsDelivered"].reason == reason

@@ -156,7 +156,7 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(tex
     await harness.settle()
     assert REPLAY_NOW not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
     assert [command.term for command in harness.nodes.commands] == [0]
-    (event,) = harness.events("DeadLettersReplayed")
+    event, _no_more_dead_letters = harness.events("DeadLettersReplayed")
     assert re.search(r"\b5 \w+ aurora-1$", event)
     assert event == text_snapshot
 

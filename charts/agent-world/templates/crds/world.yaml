@@ -4424,7 +4424,8 @@ spec:
                         maximum: 65536
                         default: 256
                       maxAttempts:
-                        description: Number of delivery attempts after which an alert becomes a dead letter.
+                        description: Number of delivery attempts after which an alert becomes a dead letter. The alerts for
+                          an unavailable sink share their attempts.
                         type: integer
                         format: int32
                         minimum: 1

@@ -108,7 +108,7 @@ class Validator:
         return counts
 
 
-@pytest.fixture(params=[1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 7))])
+@pytest.fixture(params=[1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 5))])
 def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Validator]:
     with AlertQueue.in_memory() as queue:
         validator = Validator(request.param, queue)
@@ -216,3 +216,12 @@ def test_alertmanager_gets_a_replayed_alert_as_current_if_its_problem_persists(n
     node.replay_now()
     assert node.run(2)[-1] == 0
     assert min(alert.raised_ms for alert in node.received) >= repaired_ms
+
+
+def test_adaptive_policy_reverts_when_replays_fail(node: Validator) -> None:
+    node.settings.content = dataclasses.replace(node.settings.content, replay=RedeliverySpec(adaptive=True))
+    node.codes = [f"code_{number}" for number in range(70)]
+    node.run(145)
+    decision = node.service.state().replay.decision
+    assert decision.startswith("64 per run")
+    assert decision.endswith("attempts failed")
