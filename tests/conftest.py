@@ -9,7 +9,7 @@ import gc
 import os
 import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import hypothesis
@@ -159,3 +159,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(kind)
             if item.get_closest_marker("timeout") is None:
                 item.add_marker(pytest.mark.timeout(TIME_LIMITS[kind]))
+
+
+@pytest.fixture(params=["shortened", pytest.param("default", marks=pytest.mark.long)])
+def shorten(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Replace a delay like ``monkeypatch.setattr``. In `make long`, the test runs again with the default."""
+    return monkeypatch.setattr if request.param == "shortened" else lambda *_: None

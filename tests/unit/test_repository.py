@@ -160,6 +160,13 @@ def test_tests_do_not_sleep_in_real_time() -> None:
     assert not sleeping, "wait on a condition with a deadline (tests/unit has virtual time)\n" + "\n".join(sleeping)
 
 
+def test_the_listed_tests_of_default_settings_exist() -> None:
+    listed = re.findall(r"`(\S+)::(\w+)`", (ROOT / "tests/defaults.md").read_text())
+    missing = [name for path, name in listed if f"def {name}(" not in (ROOT / "tests" / path).read_text()]
+    assert listed
+    assert not missing, "name another test with the same default in tests/defaults.md"
+
+
 def test_while_loops_do_not_use_wait_for() -> None:
     """In Python 3.11, wait_for swallows a cancellation that arrives just as the awaited task completes."""
     forgetful = [

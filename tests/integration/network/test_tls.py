@@ -178,7 +178,7 @@ async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypa
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
 
 
-async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, shorten, monkeypatch) -> None:
     (one,) = await nets.mesh(1)
     request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, encode_request(ECHO, bytes(200)))
     plain, older = (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) for _ in range(2))
@@ -193,7 +193,8 @@ async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, m
         (handshake.client_context(), b""),
     ):
         if not said:
-            monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", 1.0)
+            monkeypatch.undo()  # of the longer timeouts that the other tests need
+            shorten(tls, "_HANDSHAKE_TIMEOUT_SECONDS", 1.0)
         with contextlib.suppress(ConnectionResetError):
             reader, writer = await asyncio.open_connection("127.0.0.1", one.port, ssl=context)
             with contextlib.closing(writer):

@@ -127,9 +127,9 @@ def test_lengths_and_ranges_follow_the_changes_of_a_call(tmp_path: Path, mode: s
 
 
 @pytest.mark.usefixtures("low_default")
-def test_a_loop_that_is_endless_only_in_the_kernel_is_reported_with_its_line(tmp_path, monkeypatch):
-    monkeypatch.setattr(verification, "MIN_STEP_MS", 200)
-    monkeypatch.setattr(verification, "MAX_SLOWDOWN", 1)
+def test_a_loop_that_is_endless_only_in_the_kernel_is_reported_with_its_line(tmp_path, shorten):
+    shorten(verification, "MIN_STEP_MS", 200)
+    shorten(verification, "MAX_SLOWDOWN", 1)
     (tmp_path / "model.py").write_text("""from agentworld import on
 
 @on("model.wait")

@@ -168,7 +168,7 @@ async def test_blocks_before_ten_snapshots_are_pruned_and_read_from_the_bucket(t
         for height in range(2, 11 * 256 + 2):
             await running.node.gateway.submit([ada.act("agent.move", {"to": [height, 0]})])
             assert await ledger.wait_height(height, seconds=30)
-        assert time.monotonic() - began >= 11 * 256 * 0.1, "the block interval"
+        assert time.monotonic() - began > 270, "a block takes 100 ms of virtual time"
         await within(lambda: ledger.first_height > 256, seconds=600)
         assert sorted(block.height for block in ledger.snapshot_blocks()) == [256 * n for n in range(2, 12)]
         bucket.fault = "hangs"

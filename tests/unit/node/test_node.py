@@ -142,9 +142,7 @@ class TestStartup:
 
 
 class TestReadiness:
-    async def test_a_gateway_stays_ready_while_it_is_briefly_behind(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_gateway_stays_ready_while_it_is_briefly_behind(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE)
         async with memory_world(material) as world:
             gateway = world.nodes["g0"]
@@ -152,7 +150,7 @@ class TestReadiness:
             gateway.node.sync.record_decided(9)
             assert await get(gateway.url, "/readyz") == (200, "ok\n")
             assert gateway.node.sync.behind() == "9 blocks behind"
-            monkeypatch.setattr(lag, "MAX_BRIEF_LAG_MS", 0)
+            await asyncio.sleep(lag.MAX_BRIEF_LAG_MS / 1000)
             assert await get(gateway.url, "/readyz") == (503, "9 blocks behind\n")
 
     async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
@@ -256,7 +254,6 @@ class TestShutdown:
     async def test_shutdown_completes_while_the_disk_is_full(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("agentworld_node.node.STOP_TIMEOUT_SECONDS", 0.2)
         fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         async with node.client(patience=0) as client:
             await client.submit(registrations(1)[1])

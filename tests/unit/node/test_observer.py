@@ -191,7 +191,6 @@ class TestStandaloneObserver:
     async def test_startup_errors_name_their_cause(
         self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
-        monkeypatch.setattr(observer_module, "GENESIS_TIMEOUT_SECONDS", 0.1)
         silent = await self.fails(alone)
         assert isinstance(silent, NotAvailable)
         assert silent.field == "--peer"

@@ -391,9 +391,9 @@ async def test_helm_values_are_named_for_an_unreachable_token_service(
     assert ("objectStorePorts" in message, "objectStoreTo" in message) == (is_named, is_named)
 
 
-async def test_bucket_that_does_not_respond_counts_as_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bucket, "LIST_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
+async def test_bucket_that_does_not_respond_counts_as_unreachable(shorten, monkeypatch: pytest.MonkeyPatch) -> None:
+    shorten(bucket, "LIST_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(3600, []))
     harness = empty_cluster()
     apply_world(harness)
     await harness.once()

@@ -318,3 +318,14 @@ async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets: Bucke
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert decrypted_backup(harness).key_ids == kept.key_ids
+
+
+@pytest.mark.long
+async def test_default_timeout_of_a_restore_is_reported_before_the_reconcile_is_cancelled(
+    buckets: Buckets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, harness, _, _ = await lost_world()
+    monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.Event().wait())
+    apply(harness, identityRef=IDENTITY)
+    await asyncio.wait_for(harness.once(), harness.context.settings.reconcile_timeout_seconds)
+    assert "timed out after 100 s" in harness.message("World", "aurora", "Initialized")

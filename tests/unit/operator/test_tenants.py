@@ -190,8 +190,8 @@ async def test_hanging_worlds_do_not_occupy_all_workers(reconciled: list[str]) -
 async def test_a_hanging_reconcile_is_cancelled(reconciled: list[str]) -> None:
     harness = Harness()
     create_world(harness, "alpha", "hangs")
-    async with operating(harness, reconcile_timeout_seconds=0.01) as operator:
-        await eventually(lambda: operator.queue.failed > 0, what="the timeout")
+    async with operating(harness) as operator:
+        await eventually(lambda: operator.queue.failed > 0, what="the timeout", seconds=160, pause=1)
     assert "hangs" in reconciled
 
 

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from agentworld_operator import app, watch_requests
+from agentworld_operator import app
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KINDS
 from agentworld_operator.settings import Settings
@@ -81,9 +81,8 @@ async def test_a_failed_list_raises_the_error_that_kopf_retries() -> None:
 
 
 async def test_kopf_gets_neither_a_deep_event_nor_an_error_that_stops_its_other_watches(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(watch_requests, "REOPEN_SECONDS", 0)
     async with watching(AsyncMock(return_value="7")) as watcher:
         deep = '{"object": {"spec": ' + "[" * 5000 + "]" * 5000 + ', "kind": "WorldModule"}, "type": "ADDED"}\n'
         watcher.body = deep + '{"type": "ERROR", "object": {"code": 500, "message": "cannot decode"}}\n'

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -31,7 +33,6 @@ async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_ca
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        monkeypatch.setattr(waiting, "PROBLEM_TIMEOUT_SECONDS", 0.0)
         monkeypatch.setattr(processes, "MIN_FREE_BYTES", 1 << 62)
         with pytest.raises(waiting.WorldFailed, match=f"disk .*{tmp_path}.*agentworld down --data") as caught:
             await waiting.until_running(tmp_path, holder, tmp_path / "out")
@@ -49,3 +50,14 @@ async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log
         await waiting.until_running(tmp_path, supervisor, tmp_path / "out")
     assert str(tmp_path) not in str(caught.value)
     assert str(caught.value) == text_snapshot
+
+
+async def test_a_node_that_cannot_start_is_retried_every_fifteen_seconds(tmp_path: Path) -> None:
+    prepare = Mock(side_effect=OSError("no room"))
+    process = processes.NodeProcess("aurora-0", tmp_path, command=[sys.executable], prepare=prepare)
+    process.start()
+    await asyncio.sleep(40)
+    prepare.reset_mock()
+    await asyncio.sleep(60)
+    await process.stop()
+    assert (prepare.call_count, process.is_stuck) == (4, True)

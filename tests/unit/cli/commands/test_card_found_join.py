@@ -267,3 +267,10 @@ def test_founders_with_the_same_address_get_a_warning(
     warnings = [line for line in warnings_of("bootstrap", "shared", *texts) if "127.0.0.1:4001" in line]
     assert warnings
     assert warnings == text_snapshot
+
+
+@pytest.mark.long
+def test_join_gives_up_after_its_default_timeout(silent_address: str) -> None:
+    card("ada")
+    invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[silent_address]).text()
+    assert silent_address in refused("join", invitation, exit_code=NO_ANSWER)

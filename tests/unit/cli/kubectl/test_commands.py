@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import itertools
 import json
 import sys
 import tomllib
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import jwt
@@ -29,6 +31,7 @@ from agentworld_control.operator_lease import ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.tickets import TicketKey
 from agentworld_core.access import PlayerRules
+from agentworld_core.errors import TimedOut
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import removal_changes
@@ -177,6 +180,11 @@ async def test_status_without_a_running_node_shows_the_operator_status(
     assert error == text_snapshot
 
 
+def clock_with_steps_of(seconds: int) -> SimpleNamespace:
+    """Return a stand-in for the module ``time``, whose clock advances at each reading."""
+    return SimpleNamespace(monotonic=itertools.count(step=seconds).__next__, sleep=lambda _: None)
+
+
 @pytest.mark.slow
 async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
@@ -185,7 +193,7 @@ async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
     harness.kube.remove("Pod", "aurora-2")
     harness.kube.merge("Pod", "aurora-3", {"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
     cluster.says["objects"] = objects(harness)
-    monkeypatch.setattr(operator_liveness, "RENEWAL_SECONDS", 0)
+    monkeypatch.setattr(operator_liveness, "time", clock_with_steps_of(6))
     for holder in ("agent-world-7d9-x2x", ""):
         cluster.operator = {"holderIdentity": holder, "renewTime": "2026-01-01T00:00:00.000000Z"}
         shown = (await asyncio.to_thread(cluster.invoke, "status")).stdout
@@ -266,7 +274,7 @@ def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster, text_snapsho
 def test_transfer_timeout_reports_what_blocks_it(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
-    monkeypatch.setattr(kubectl_commands, "TRANSFER_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(kubectl_commands, "time", clock_with_steps_of(40))
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
     waiting["metadata"]["annotations"] = {TRANSFER_TO: "aurora-2"}
@@ -536,3 +544,11 @@ def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(
     assert "could not be looked up" in result.stderr
     secret["revoke"] = base64.b64encode(b"ada").decode()
     assert "would also revoke a new ticket" in cluster.invoke("share", "--player=ada").stderr
+
+
+async def test_a_revocation_gets_ninety_seconds_to_reach_the_nodes() -> None:
+    waiting = asyncio.create_task(revoking.wait_until_enforced(lambda: asyncio.sleep(0, "aurora-0 is behind")))
+    await asyncio.sleep(85)
+    assert not waiting.done()
+    with pytest.raises(TimedOut, match="aurora-0 is behind"):
+        await asyncio.wait_for(waiting, 10)

@@ -272,13 +272,13 @@ async def test_the_state_root_does_not_depend_on_how_long_a_model_thinks(tmp_pat
     assert len(roots) == 1
 
 
-async def test_a_world_on_a_node_is_still_sealed_periodically(tmp_path, monkeypatch):
-    monkeypatch.setattr(mcp_server, "SEAL_SECONDS", 0.001)
+async def test_a_world_on_a_node_is_still_sealed_periodically(tmp_path, shorten, monkeypatch):
+    shorten(mcp_server, "SEAL_SECONDS", 0.001)
     monkeypatch.setattr(MemoryGateway, "is_in_process", False)
     world = World()
     async with playing(world, record=tmp_path) as (server, _):
         server.note("ada")
-        await eventually(lambda: world.events("object.updated"))
+        await eventually(lambda: world.events("object.updated"), seconds=120)
 
 
 @pytest.mark.slow

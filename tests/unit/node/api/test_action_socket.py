@@ -242,8 +242,8 @@ class TestResources:
         assert outcomes(await route.ask(*moves)) == ["pooled"] * 100
         assert len(calls) < 50
 
-    async def test_an_idle_socket_is_closed_and_freed_without_the_garbage_collector(self, gate, monkeypatch):
-        monkeypatch.setattr(action_socket, "IDLE_SECONDS", 3)
+    @pytest.mark.slow
+    async def test_an_idle_socket_is_closed_and_freed_without_the_garbage_collector(self, gate):
         await gate.start()
         route = await gate.open()
         await route.ask(*life(agent("ada")))
@@ -251,6 +251,8 @@ class TestResources:
         gc.disable()
         try:
             (socket,) = map(weakref.ref, gate.running.server.app[ACTION_SOCKETS].open)
+            await asyncio.sleep(170)
+            assert "agentworld_http_sockets 1" in gate.node.metrics.page()
             with pytest.raises(TurnedAway, match="1001"):
                 await route.receive()
             await gate.node.gateway.submit(life(agent("bob")))  # the gateway keeps its last round until the next one

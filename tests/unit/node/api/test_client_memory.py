@@ -207,7 +207,6 @@ async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
     await commit_objects(http)
     monkeypatch.setattr(budget, "BUDGET_BYTES", MIB // 4)
     monkeypatch.setattr(budget, "STALL_SECONDS", 10 * PATIENCE)  # as if it read a little now and then
-    monkeypatch.setattr(budget, "HOLD_SECONDS", 0.1)
     await read_until(await clients.send(get("/v1/blocks")), b"200 OK")
     assert (await http.get("/v1/description"))[0] == 200
     assert 'agentworld_http_evicted_total{limit="memory"} 1' in node.node.metrics.page()
@@ -220,7 +219,6 @@ async def test_tokens_behind_one_proxy_have_separate_shares_of_the_budget(
     monkeypatch.setattr(guard, "authenticate", lambda _, token, **__: Client(role=Role.READ, token_name=token))
     monkeypatch.setattr(budget, "STALL_SECONDS", 10 * PATIENCE)
     monkeypatch.setattr(budget, "HOLD_SECONDS", 10 * PATIENCE)
-    monkeypatch.setattr(connections, "TURN_SECONDS", 0.2)
     await read_until(await clients.send(get("/v1/blocks", "Authorization: Bearer greedy\r\n")), b"200 OK")
     monkeypatch.setattr(budget, "BUDGET_BYTES", node.server.connections.budget.total_bytes * 3 // 2)
     for token, address, status in [("modest", 1, b"200"), ("greedy", 2, b"200"), ("greedy", 1, b"503")]:

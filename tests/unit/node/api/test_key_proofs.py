@@ -110,7 +110,7 @@ async def test_idle_sockets_polls_and_stalled_uploads_leave_room_for_the_owner(h
 
 
 @both_ways
-@pytest.mark.parametrize(("grace_seconds", "max_in_grace"), [(0.05, 1000), (3600, 2)])
+@pytest.mark.parametrize(("grace_seconds", "max_in_grace"), [(agent_requests.GRACE_SECONDS, 1000), (3600, 2)])
 async def test_only_the_oldest_unproven_socket_is_displaced(holder, monkeypatch, grace_seconds, max_in_grace):
     monkeypatch.setattr(agent_requests, "MAX_UNPROVEN_REQUESTS", 2)
     monkeypatch.setattr(agent_requests, "GRACE_SECONDS", grace_seconds)

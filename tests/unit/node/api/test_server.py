@@ -273,8 +273,7 @@ class TestSubmit:
             async with http.session.post(http.url + path, data=data, headers={"Content-Type": CBOR}) as response:
                 assert error_of((response.status, await response.json()))[:2] == (413, "too_large")
 
-    async def test_stalled_body_times_out(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(limits, "BODY_TIMEOUT_SECONDS", 0.05)
+    async def test_stalled_body_times_out(self, http: Http) -> None:
 
         async def never() -> AsyncIterator[bytes]:
             yield b"x"

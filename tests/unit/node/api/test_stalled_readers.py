@@ -33,9 +33,7 @@ async def connect(url: URL) -> socket.socket:
 
 
 @pytest.mark.slow
-async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.05)
-    monkeypatch.setattr(limits, "STALL_TIMEOUT_SECONDS", 5.0)
+async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not() -> None:
     open_: set[str | None] = set()
 
     async def much(request: web.Request) -> web.StreamResponse:
@@ -55,13 +53,13 @@ async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not(monkeypat
     app.router.add_get("/", much)
     async with TestServer(app) as server:
         slow = await connect(server.make_url("/"))
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(limits.STALL_TIMEOUT_SECONDS + PATIENCE):
             await eventually(lambda: open_ == {"slow"})
             never = await connect(server.make_url("/"))
             await eventually(lambda: "never" in open_)
             while "never" in open_:
                 assert await asyncio.get_running_loop().sock_recv(slow, 32_768)
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(0.5)
         slow.close()
         never.close()
         assert open_ == {"slow"}

@@ -75,7 +75,11 @@ async def test_a_connected_validator_that_gets_no_block_decided_costs_no_timeout
         assert world.nodes["v0"].node.ledger.block(5).proposer_id != "v1"
 
 
-@pytest.mark.parametrize(("silent_ms", "grace_seconds"), [(0, 1.0), (60_000, 3600.0)], ids=["trickles", "silent"])
+@pytest.mark.parametrize(
+    ("silent_ms", "grace_seconds"),
+    [(0, validator_module.PROPOSAL_GRACE_SECONDS), (60_000, 3600.0)],
+    ids=["trickles", "silent"],
+)
 async def test_a_proposer_cannot_hold_its_round_with_an_unfinished_message(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, silent_ms: int, grace_seconds: float
 ) -> None:

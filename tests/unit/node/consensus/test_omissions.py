@@ -21,7 +21,6 @@ from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.messages import Actions
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
-from agentworld_node.consensus import beat_timer
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_admission
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
@@ -167,10 +166,7 @@ async def test_a_malformed_dispute_and_a_notice_from_a_gateway_are_refused(tmp_p
         assert world.nodes[receiver].node.executor.disputes.is_idle
 
 
-async def test_a_failing_beat_is_postponed_until_it_works_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(beat_timer, "BEAT_RETRY_MS", 500)
+async def test_a_failing_beat_is_postponed_until_it_works_again(tmp_path: Path) -> None:
     async with costly_world(tmp_path, beat_ms=200) as (world, ada, beat), world.nodes["g0"].client() as client:
         beat["fail"] = True
         await eventually(lambda: all(running.node.executor.beat.is_postponed for running in world.nodes.values()))
@@ -182,7 +178,7 @@ async def test_a_failing_beat_is_postponed_until_it_works_again(
         assert (await client.time())["beat_postponed"]
         await eventually(lambda: "beat_postponed" in alert_codes(world))
         beat.clear()
-        await eventually(lambda: beats(world) > last_beat + 1)
+        await eventually(lambda: beats(world) > last_beat + 1, seconds=120, pause=0.5)
         assert (await client.status())["proposer"]["beat_problem"] == ""
 
 

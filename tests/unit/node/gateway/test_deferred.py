@@ -14,7 +14,7 @@ from agentworld_core.errors import Busy, NonceUsed, NotFound
 from agentworld_core.ledger.omissions import Omission, SetAside
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering import deferred as deferred_module
-from agentworld_core.ordering.deferred import BUSY_ACTIONS, STALL_MS, DeferredActions, GossipedAction
+from agentworld_core.ordering.deferred import BUSY_ACTIONS, MAX_AGE_MS, STALL_MS, DeferredActions, GossipedAction
 from agentworld_core.ordering.mempool import MempoolLimits, NonceContested, PendingAction
 from agentworld_node.gateway import gossip_admission
 from agentworld_node.gateway.client_admission import Accepted
@@ -86,10 +86,10 @@ async def test_deferred_actions_enter_the_mempool_in_order(
     if cause == "small block":
         await follower.commit(move("a2"))
     elif cause == "no block":
-        monkeypatch.setattr(deferred_module, "STALL_MS", 0)
+        monkeypatch.setattr(deferred_module, "STALL_MS", STALL_MS)
         await follower.commit(*map(move, AGENTS))
     elif cause == "old action":
-        monkeypatch.setattr(deferred_module, "MAX_AGE_MS", 0)
+        monkeypatch.setattr(deferred_module, "MAX_AGE_MS", MAX_AGE_MS)
     else:
         follower.it.validator.is_follower = False
     await eventually(lambda: not follower.it.deferred)

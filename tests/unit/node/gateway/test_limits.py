@@ -110,13 +110,17 @@ class TestExpiry:
             assert isinstance(await role.receipt(register("ada").action_id), Receipt)
             assert [entry.action for entry in it.mempool] == [register("bob")]
 
+    @pytest.mark.slow
+    @pytest.mark.parametrize(("config", "seconds"), [({}, 600), ({"mempool_expiry_ms": 2000}, 2)])
     async def test_actions_expire_after_the_configured_time(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+        self, alone: MemoryWorld, config: dict[str, int], seconds: int
     ) -> None:
-        monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
-        (stuck,) = await alone.start("g0", mempool_expiry_ms=50)
+        (stuck,) = await alone.start("g0", **config)
         _, (one,) = registrations(1)
         async with stuck.client(patience=0) as client:
+            await client.submit([one])
+            await asyncio.sleep(seconds - 1)
+            assert len(stuck.node.mempool) == 1
             (result,) = await client.submit([one], wait=True)
             assert (result["error"]["code"], result["error"]["retryable"]) == ("action_expired", True)
         assert len(stuck.node.mempool) == 0

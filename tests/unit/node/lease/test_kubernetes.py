@@ -7,6 +7,7 @@ import queue
 import threading
 from collections.abc import Iterator
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pykube
 import pytest
@@ -210,3 +211,21 @@ async def test_a_watched_record_is_used_only_while_the_watch_runs_and_does_not_l
     await asyncio.sleep(0)
     waiting.cancel()  # this stops the thread
     await asyncio.wait([waiting])
+
+
+async def test_credentials_are_read_again_after_five_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def answer(_request: web.Request) -> web.Response:
+        return web.json_response(lease())
+
+    def read_repeatedly() -> None:
+        leases = KubernetesLeases("default", configure=configure)
+        for seconds, loads in ((0, 1), (299, 1), (301, 2)):
+            clock.monotonic.return_value = seconds
+            assert (leases.get("l"), configure.call_count) == (lease(), loads)
+
+    app, clock = web.Application(), Mock()
+    app.router.add_get("/{path:.*}", answer)
+    monkeypatch.setattr(kubernetes, "time", clock)
+    async with TestServer(app) as server:
+        configure = Mock(return_value=pykube.KubeConfig.from_url(str(server.make_url(""))))
+        await asyncio.to_thread(read_repeatedly)

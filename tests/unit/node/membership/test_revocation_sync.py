@@ -129,10 +129,7 @@ async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off
 
 
 @pytest.mark.slow
-async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(revocation_sync, "MAX_ABSENCE_SECONDS", 1.5)
+async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
 
@@ -152,10 +149,9 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
         await liar.stop()
 
 
-async def test_a_node_stops_voting_while_members_give_no_valid_answers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(revocation_sync, "MISSED_CHECKPOINTS", 1)
+@pytest.mark.slow
+async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path: Path, shorten) -> None:
+    shorten(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
         said = b""  # an empty answer means that the sets are equal
 
@@ -166,11 +162,10 @@ async def test_a_node_stops_voting_while_members_give_no_valid_answers(
         for member in members:
             member.serve(protocol("compare_revocations"), say)
             await member.start()
-        follow(world)
         (node,) = await world.start("v0")
         await eventually(node.node.revocations_synced.is_set)
         said = b"garbage"
-        await eventually(lambda: not node.node.revocations_synced.is_set())
+        await eventually(lambda: not node.node.revocations_synced.is_set(), seconds=310, pause=1)
         assert node.node.not_ready()
         said = b""
         await eventually(node.node.revocations_synced.is_set)

@@ -295,10 +295,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
-    async def test_a_submitted_revocation_is_rebroadcast_for_a_limited_time(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.02)
+    async def test_a_submitted_revocation_is_rebroadcast_for_a_limited_time(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
             await role.submit_revocation(statement(LEAKED, "gov"), force=False)
@@ -306,7 +303,6 @@ class TestRevocations:
             heard: list[bytes] = []
             late.subscribe(REVOCATIONS, lambda _peer, data: heard.append(data))
             await eventually(lambda: len(heard) >= 2)
-            monkeypatch.setattr(membership_module, "REPEAT_DURATION_SECONDS", 0)
             await eventually(lambda: not role._repeated)
 
     async def test_a_gossiped_revocation_is_not_rebroadcast_periodically(self, tmp_path: Path) -> None:

@@ -138,8 +138,7 @@ def test_a_tampered_log_is_set_aside_and_the_tampering_is_logged(tmp_path: Path)
     assert (tmp_path / f"{AUDIT}.damaged-1").read_bytes() == changed
 
 
-async def test_a_full_disk_delays_entries_and_loses_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_log, "RETRY_SECONDS", 0.01)
+async def test_a_full_disk_delays_entries_and_loses_none(tmp_path: Path) -> None:
     disk = CrashDisk(tmp_path)
     log = opened(tmp_path, disk)
     async with writing(log):

@@ -10,7 +10,7 @@ from agentworld_core.messages import WorldBlock
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Peer
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.sync import blob_repair, peer_discovery
+from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.unit.node.material import peer_id, registrations
@@ -109,11 +109,8 @@ async def test_a_request_for_an_unknown_blob_does_not_trigger_a_repair(alone: Me
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept_snapshots", [0, 1])
-async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(
-    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, kept_snapshots: int
-) -> None:
+async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(alone: MemoryWorld, kept_snapshots: int) -> None:
     """The node loses either all blobs, or all except those of one snapshot."""
-    monkeypatch.setattr(blob_repair, "RETRY_SECONDS", 0.05)
     await alone.start()
     await grow(alone, "v0", 7)
     await alone.height(7)
@@ -131,7 +128,9 @@ async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(
     (again,) = await alone.start("g0")
     ledger = again.node.ledger
     await alone.height(7)
-    await eventually(lambda: ledger.first_height <= 3 and again.node.blob_repairer.is_intact, what="the whole folder")
+    await eventually(
+        lambda: ledger.first_height <= 3 and again.node.blob_repairer.is_intact, what="the whole folder", seconds=120
+    )
     assert ledger.unreadable(range(ledger.first_height, 8)) == []
     assert ledger.block_events(3) == events
     async with again.client() as client:

@@ -296,8 +296,7 @@ class TestServing:
         nothing = await peer.requester.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
         assert decode(Contents, nothing) == Contents((), ())
 
-    async def test_the_piece_cache_of_a_large_blob_expires(self, it: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(content_module, "PIECE_CACHE_SECONDS", 0)
+    async def test_the_piece_cache_of_a_large_blob_expires(self, it: Peers) -> None:
         me = await it.add("me")
         other = await it.add("a", LARGE)
         await me.fetch([content_id(LARGE)])

@@ -21,7 +21,6 @@ from agentworld_core.messages import Equivocation
 from agentworld_core.set_reconciliation import CompareSet
 from agentworld_node.ledger.records import EVIDENCE
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.sync import signed_set
 from agentworld_node.sync.evidence import SharedEvidence
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.core.ledger.chains import Chain
@@ -106,10 +105,7 @@ class TestEvidenceExchange:
             assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
     @pytest.mark.slow
-    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(signed_set, "RECONCILE_SECONDS", 0.05)
+    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             peer = await it.peer("peer-a")
             forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))

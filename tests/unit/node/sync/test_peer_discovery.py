@@ -91,8 +91,7 @@ async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_th
         await far.stop()
 
 
-async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_discovery, "LOOKUP_INTERVAL_SECONDS", 0.01)
+async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path) -> None:
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")
         far = it.hub.network("far")
@@ -270,7 +269,6 @@ async def test_all_block_keys_are_published_without_waiting_for_the_next_interva
     chain = Chain()
     chain.commit(register("ada"))
     keys = [f"blocks {number}" for number in range(9)]
-    monkeypatch.setattr(peer_discovery, "PUBLISH_BATCH_DELAY_SECONDS", 0.01)
     monkeypatch.setattr(peer_discovery, "PUBLISH_INTERVAL_SECONDS", 3600)
     monkeypatch.setattr(peer_discovery, "keys_of_blocks", lambda _world_id, _first, _last: keys)
     async with rig(tmp_path, Chain()) as it:

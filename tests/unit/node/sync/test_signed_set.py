@@ -7,8 +7,6 @@ import hashlib
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-import pytest
-
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidSignature
 from agentworld_core.ids import protocol
@@ -17,7 +15,6 @@ from agentworld_core.messages import Revocation
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Peer
-from agentworld_node.sync import signed_set
 from agentworld_node.sync.signed_set import RefusedMessages, SetComparison, SignedSet, SignedSetExchange
 from tests.memory_network import MemoryHub
 from tests.unit.core.membership.worlds import WORLD, statement
@@ -99,14 +96,13 @@ async def exchanges(
             pass
 
 
-async def test_nodes_converge_on_the_union_of_all_valid_items(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(signed_set, "RECONCILE_SECONDS", 0.02)
+async def test_nodes_converge_on_the_union_of_all_valid_items() -> None:
     metrics, lie = Metrics(), statement(key("d"))
     sets = {"pa": Signed(*signed("ab")), "pb": Signed(*signed("bc")), "pc": Signed(), "liar": Signed(lie)}
     honest = [sets[name].held for name in ("pa", "pb", "pc")]
     async with exchanges(sets, metrics, by_themselves=True):
-        await eventually(lambda: all(held.key_ids == set(map(key, "abc")) for held in honest))
-        await eventually(lambda: metrics.total("agentworld_messages_refused_total") >= len(honest))
+        await eventually(lambda: all(held.key_ids == set(map(key, "abc")) for held in honest), seconds=60, pause=1)
+        await eventually(lambda: metrics.total("agentworld_messages_refused_total") >= len(honest), seconds=60, pause=1)
         assert all(lie.key_id not in held for held in honest)
 
 
