@@ -1,4 +1,4 @@
-"""Run the Kubernetes demo: install the operator, create a World, submit and verify actions, rotate and revoke a key.
+"""Run the Kubernetes demo: create a World, submit and verify actions, rotate and revoke a key, and replay an alert.
 
 The demo can be repeated. It then reuses the existing World and rotates the key again. Each command is printed before it
 runs, so that the user can repeat it. On success, the last line of output is ``demo-cluster: ok ...``. On failure, it is
@@ -34,6 +34,17 @@ KEY = "aurora-0"
 AGENTS = 10
 ACTIONS = 1000
 LOCAL_IMAGES = {"node": "localhost/agent-world/node:dev", "operator": "localhost/agent-world/operator:dev"}
+RECEIVER = """
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(self.rfile.read(int(self.headers["Content-Length"])).decode(), flush=True)
+        self.send_response(204)
+        self.end_headers()
+
+HTTPServer(("", 9093), Receiver).serve_forever()
+"""
 
 
 class DemoFailed(Exception):
@@ -60,6 +71,8 @@ class Cluster:
             if not all(names.values()):
                 raise DemoFailed("CLUSTER=current needs NODE_IMAGE and OPERATOR_IMAGE that the cluster can pull")
             return names
+        if run_command([TOOL, "provider"], show=False).strip() == "kind":
+            run_command([*self._helm, "version"], show=False)  # report a missing Helm before the builds
         print_heading("Starting a cluster and loading the node and operator images")
         with ThreadPoolExecutor() as pool:
             list(pool.map(run_command, [[TOOL, "up"], [TOOL, "image", *LOCAL_IMAGES]]))
@@ -146,13 +159,16 @@ def main() -> int:
     """Run the demo and return the exit code."""
     try:
         cluster = Cluster(current=os.environ.get("CLUSTER") == "current")
-        cluster.install(cluster.prepare())
+        images = cluster.prepare()
+        cluster.install(images)
         with create_world(cluster) as url:
             root = act_and_verify(cluster, url)
             epoch = rotate(cluster)
             revoke(cluster)
             print_heading("Checking that the world still commits blocks and passes verification")
             root = act_and_verify(cluster, url)
+        create_dead_letter(cluster)
+        replay_dead_letters(cluster, images["node"])
         print_heading("Listing the operator's events and the resources")
         cluster.kubectl("get", "events", "--field-selector", "reportingComponent=agentworld-operator")
         cluster.kubectl("get", "aw,awv,awk")
@@ -179,6 +195,7 @@ def create_world(cluster: Cluster) -> Iterator[str]:
     cluster.kubectl("apply", "-f", str(manifest))
     cluster.wait("World is Ready", lambda: has_condition(cluster.get("aw", WORLD), "Ready"), seconds=300)
     cluster.kubectl("get", "aw", WORLD)
+    cluster.kubectl("get", "leases")
     with cluster.gateway() as url:
         yield url
 
@@ -255,6 +272,56 @@ def revoke(cluster: Cluster) -> None:
         return candidates[0] in rows and not rows[candidates[0]].get("pendingNodes")
 
     cluster.wait("every node has confirmed the revocation", confirmed)
+
+
+def create_dead_letter(cluster: Cluster) -> None:
+    """Keep a validator down until the alert about it has become a dead letter, because its sink does not exist."""
+    print_heading("Stopping a validator while the alert sink is down (this takes a few minutes)")
+    cluster.kubectl("delete", "pod,service", "pager", "--ignore-not-found", "--now", show=False)
+    spec = {"revocation": {"delivery": {"sinks": [{"webhook": {"url": "http://pager:9093"}}]}}}
+    cluster.kubectl("patch", "aw", WORLD, "--type=merge", "-p", json.dumps({"spec": spec}))
+    try:
+        cluster.kubectl("create", "quota", "no-pods", "--hard=pods=0")
+        cluster.kubectl("delete", "pod", f"{WORLD}-3")
+        cluster.wait("the alert is a dead letter", lambda: bool(cluster.world().get("deadLetters")), seconds=600)
+        cluster.kubectl("get", "aw", WORLD, "-o", r'jsonpath={.status.replay[?(@.deadLetters>0)]}{"\n"}')
+    finally:
+        cluster.kubectl("delete", "quota", "no-pods", "--ignore-not-found")
+
+
+def replay_dead_letters(cluster: Cluster, image: str) -> None:
+    """Start the sink and replay the dead letters. The sink runs in our image, as a local cluster can pull no other."""
+    print_heading("Starting the sink and replaying the dead letter")
+    security = {
+        "runAsNonRoot": True,
+        "allowPrivilegeEscalation": False,
+        "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+    container = {
+        "name": "pager",
+        "command": ["python", "-c", RECEIVER],
+        "securityContext": security,
+        "readinessProbe": {"tcpSocket": {"port": 9093}, "periodSeconds": 1},
+    }
+    overrides = ("--override-type=strategic", "--overrides", json.dumps({"spec": {"containers": [container]}}))
+    cluster.kubectl("run", "pager", f"--image={image}", *overrides, show=False)
+    cluster.kubectl("expose", "pod", "pager", "--port=9093")
+    cluster.kubectl("wait", "pod/pager", "--for=condition=Ready", "--timeout=5m")
+    cluster.wait("the sink accepts a test alert", lambda: is_sink_reachable(cluster))
+    cluster.kubectl("annotate", "--overwrite", "aw", WORLD, "agentworld.dev/replay-now=true")
+    cluster.wait("the alert is delivered", lambda: has_condition(cluster.get("aw", WORLD), "AlertsDelivered"))
+    cluster.kubectl("logs", "pager", "-c", "pager")
+    cluster.wait("the validator is back", lambda: cluster.world()["phase"] == "Ready", seconds=300)
+
+
+def is_sink_reachable(cluster: Cluster) -> bool:
+    """Send a test alert. The name of a new Service can take half a minute to resolve."""
+    try:
+        cluster.kubectl("exec", f"{WORLD}-0", "--", "agentworld", "alerts", "test")
+    except DemoFailed:
+        return False
+    return True
 
 
 def head_of(cluster: Cluster) -> dict[str, Any]:

@@ -34,7 +34,7 @@ def measure_failover(work_dir: Path, quick: bool) -> list[Result]:
     lease_seconds = SETUP.lease.duration_ms / 1000
     case = f"Leader killed, {SETUP.validators} validators, {lease_seconds:g} s lease: time to the next block"
     return [
-        Result(id="failover", case=f"{case}, median", ours=statistics.median(gaps), unit="s", headline=True),
+        Result(id="failover", case=f"{case}, median", ours=statistics.median(gaps), unit="s"),
         Result(id="failover", case=f"{case}, longest of {kills}", ours=max(gaps), unit="s"),
     ]
 

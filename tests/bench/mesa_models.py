@@ -34,7 +34,6 @@ class Comparison(NamedTuple):
     create_theirs: Callable[[int], Simulation]
     steps: int
     goal: float
-    headline: bool = False
     runs_per_pair: int = 3
     tolerance: float = 0.25
     """The share by which the mean outcomes of the two sides may differ, over all runs."""
@@ -193,7 +192,6 @@ COMPARISONS = (
         _create_mesa_wolf_sheep,
         steps=100,
         goal=1.3,
-        headline=True,
     ),
     Comparison(
         "Wolf-sheep in the fast mode, 100 animals at first, one action per animal",
@@ -201,7 +199,6 @@ COMPARISONS = (
         _create_mesa_wolf_sheep,
         steps=100,
         goal=0.3,
-        headline=True,
     ),
     Comparison(
         f"Virus on a network in the fast mode, {NODES} nodes as rows, one rule steps all nodes",
@@ -216,7 +213,6 @@ COMPARISONS = (
         lambda seed: _create_mesa_opinions("HegselmannKrause", seed),
         steps=30,
         goal=0.35,
-        headline=True,
         tolerance=1e-9,
     ),
     Comparison(

@@ -125,7 +125,6 @@ def _compare_runs(comparison: Comparison, quick: bool) -> Result:
         ours=median(our_rates),
         theirs=median(their_rates),
         unit="agent steps/s",
-        headline=comparison.headline,
         peer=f"Mesa {version('mesa')}",
         ratios=[our / their for our, their in zip(our_rates, their_rates, strict=True)],
         goal=comparison.goal,

@@ -104,7 +104,7 @@ def measure_town(work_dir: Path, quick: bool) -> list[Result]:
     one = f"{town}, 1 validator, {steady.rate:,.0f} actions/s"
     four = f"{town}, 4 validators"
     return [
-        Result(id="town", case=f"{one}: CPU", ours=steady.cpu_seconds / steady.seconds, unit="cores", headline=True),
+        Result(id="town", case=f"{one}: CPU", ours=steady.cpu_seconds / steady.seconds, unit="cores"),
         Result(id="town", case=f"{one}: p99 latency", ours=steady.latency(0.99), unit="s"),
         Result(id="town", case=f"{one}: disk per action", ours=bytes_per_action, unit="bytes"),
         Result(id="town", case=f"{four}: highest rate", ours=highest_rate, unit="actions/s", headline=True),

@@ -10,18 +10,21 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
+
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from tests import readme
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, wait_until
+from tests.e2e.alertmanager import ALERTMANAGER, load_alertmanager
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import commit
 
 VALIDATOR = "aurora-0"
 KEY_ID = re.compile(r"\b[0-9a-f]{32}\b")
 # Values that differ from run to run, by column, with the form that they must still have.
-VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "WRITER": r"aurora-\d"}
+VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "WRITER": r"aurora-\d", "HOLDER": r"aurora-\d"}
 
 
 def stable_values(output: str) -> list[list[str]]:
@@ -105,3 +108,24 @@ def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key
     asyncio.run(act(url))
     assert asyncio.run(verify(url)).height >= 2
     assert aurora.pod_identities() == pods, "the README promises that no pod restarts"
+
+
+@pytest.mark.long  # with the default settings, an alert takes minutes to become a dead letter
+@pytest.mark.timeout(1200)
+def test_readme_commands_replay_a_dead_letter(namespace: Namespace, tmp_path: Path) -> None:
+    aurora, heading = RunningWorld(namespace, "aurora"), "Replay an undelivered alert"
+    load_alertmanager(namespace.cluster)
+    namespace.kubectl("label", "namespace", namespace.name, "pod-security.kubernetes.io/enforce-")  # for `kubectl run`
+    create_world(namespace, tmp_path)
+    aurora.wait_ready()
+
+    run_commands(namespace, heading)
+    aurora.wait("a replay is scheduled", lambda: "nextReplayTime" in str(aurora.status["replay"]))
+    for command, shown in readme.transcript(heading):
+        output = namespace.cluster.shell(re.sub(r"quay\.io/\S+", ALERTMANAGER, command), namespace=namespace.name)
+        print(f"$ {command}\n{output}")
+        assert set(re.sub(r"\d+", "0", output).splitlines()) == set(re.sub(r"\d+", "0", shown).splitlines())
+    assert aurora.status["deadLetters"] == 0
+    # The validator is back, so the alert may have arrived as resolved.
+    received = metrics(f"http://{namespace.get('pod', 'alertmanager')['status']['podIP']}:9093")
+    assert sum(count for name, count in received.items() if name.startswith("alertmanager_alerts_received_total")) > 0
