@@ -5,6 +5,7 @@ before or after the commit.
 """
 
 import asyncio
+import itertools
 import logging
 import os
 import random
@@ -15,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, cast
 
+from agentworld_client.util.ca_bundle import create_tls_context, read_ca_bundle
 from agentworld_core.alerts.rules import WARN, Finding
 from agentworld_core.manifests.delivery_spec import (
     AlertsSpec,
@@ -52,7 +54,9 @@ class DyingQueue(AlertQueue):
     @contextmanager
     def _transaction(self) -> Iterator[Any]:
         write = sys._getframe(2).f_code.co_name
-        self.writes_left -= 1
+        # Every poll clamps the due times. If that counted, a process on a busy machine would die before it sends.
+        if write != "clamp_due_times":
+            self.writes_left -= 1
         is_last = self.writes_left <= 0 and (write == self.kind or self.writes_left < -MAX_WRITES)
         with super()._transaction() as connection:
             yield connection
@@ -125,10 +129,13 @@ def main(path: Path, url: str) -> None:
     delivery.POLL_INTERVAL_SECONDS = service.POLL_INTERVAL_SECONDS = 0.01
     queue.MAX_REPEAT_INTERVAL_MS = 1000  # an alert that was refused for minutes must not back off for minutes more
     logging.disable()
+    create_tls_context(read_ca_bundle(path.parent))  # cached, so that the children need not load the CAs
     rng = random.Random(14)
+    # "accept" comes first, because only the first few processes raise alerts.
+    kills = itertools.cycle(itertools.product(WRITES, (False, True)))
     while not all_delivered(path):
-        DyingQueue.writes_left, DyingQueue.kind = rng.randint(1, MAX_WRITES), rng.choice(WRITES)
-        DyingQueue.committed = rng.random() < 0.5
+        DyingQueue.writes_left = rng.randint(1, MAX_WRITES)
+        DyingQueue.kind, DyingQueue.committed = next(kills)
         # A forked child needs no imports, which makes hundreds of restarts affordable.
         child = os.fork()
         if child == 0:
