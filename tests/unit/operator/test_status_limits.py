@@ -71,7 +71,7 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
         next_step="",
         card="",
         evidence={},
-        bucket_height=None,
+        own_backup=None,
         transfer_wait="",
         agent_seed_problems=(),
         volume_problems={},
