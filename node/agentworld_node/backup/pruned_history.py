@@ -32,12 +32,12 @@ from agentworld_node.backup.reader import (
     FIELD,
     RESTORE_OBJECTS,
     BlobResult,
-    BucketReader,
     Reused,
     download_blob,
     download_blobs,
 )
 from agentworld_node.backup.segment_writer import writes_segments
+from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
@@ -99,7 +99,7 @@ class PrunedHistory:
     """Reads and verifies the blocks that this node has pruned from its disk, which exist only in the bucket."""
 
     ledger: Ledger
-    bucket: BucketReader
+    bucket: BucketUploader
 
     def __post_init__(self) -> None:
         #: Error messages by the height of a pruned block that was missing or corrupt. The pruner clears an entry.
@@ -289,6 +289,7 @@ class PrunedHistory:
             if not has_slot:
                 raise busy from None
             cause = f"{FIELD}: the bucket {spec.bucket} at {spec.url} did not respond within {READ_SECONDS:g} s"
+            self.bucket.note_silence()
             raise self._record_outage(cause) from None
         except BucketUnavailable:
             raise

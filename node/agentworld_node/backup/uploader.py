@@ -92,6 +92,7 @@ class BucketUploader(BucketReader):
         # The bucket whose worlds were listed last, and the genesis hashes of the other worlds in it.
         self._other_worlds: tuple[ObjectStoreSpec | None, tuple[str, ...]] = (None, ())
         self._uploaded = 0
+        self._silent_until = -math.inf
         self._has_loss = False  # whether segments before the last one are missing
         self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
@@ -226,7 +227,11 @@ class BucketUploader(BucketReader):
 
         They also wait until this node knows whose blocks the bucket has.
         """
-        return bool(self.problem) or self.ownership.standing is None
+        return bool(self.problem) or self.ownership.standing is None or time.monotonic() < self._silent_until
+
+    def note_silence(self) -> None:
+        """Suspend reads after one has timed out elsewhere, so that its fallback does not wait for the same bucket."""
+        self._silent_until = time.monotonic() + RETRY_SECONDS
 
     @property
     def last_readable_height(self) -> int | None:

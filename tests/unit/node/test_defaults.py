@@ -172,8 +172,7 @@ async def test_blocks_before_ten_snapshots_are_pruned_and_read_from_the_bucket(t
         await within(lambda: ledger.first_height > 256, seconds=600)
         assert sorted(block.height for block in ledger.snapshot_blocks()) == [256 * n for n in range(2, 12)]
         bucket.fault = "hangs"
-        # The read times out after 8 s, but its fallback waits another minute for the same bucket.
-        assert (await asyncio.wait_for(get(running.url, "/v1/blocks/2"), 75))[0] == 503
+        assert (await asyncio.wait_for(get(running.url, "/v1/blocks/2"), 10))[0] == 503
         await within(lambda: running.node.bucket.pruning_problem, seconds=600)
         bucket.fault = ""
         await within(lambda: running.node.bucket.is_complete, seconds=600)
