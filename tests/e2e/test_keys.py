@@ -71,9 +71,12 @@ def test_key_rotation_loses_no_actions_and_restarts_no_pods(aurora: RunningWorld
         aurora.wait("actions go on", lambda: len(traffic.committed) > seen)
     aurora.wait("the World shows the epoch", lambda: aurora.status["directory"]["epoch"] > epoch)
     assert aurora.pod_identities() == pods
-    states = {row["generation"]: row["state"] for row in aurora.namespace.status("awk", KEY)["keys"]}
-    assert states[generation] == "Active"
-    assert states[generation - 1] == "Retiring"
+
+    def shows_the_switch() -> bool:
+        states = {row["generation"]: row["state"] for row in aurora.namespace.status("awk", KEY)["keys"]}
+        return (states[generation - 1], states[generation]) == ("Retiring", "Active")
+
+    aurora.wait("the operator has seen the node's switch", shows_the_switch)
     aurora.wait_reasons("KeyRotated")
     assert_each_once(url, traffic.committed)
     asyncio.run(verify(url))
