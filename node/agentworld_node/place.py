@@ -60,4 +60,6 @@ def _is_here(place: Place) -> bool:
         return True  # an operator before 0.5.0 has created this pod or its template
     except (OSError, ValueError, LookupError, TypeError) as error:
         message = f"cannot be read as a ServiceAccount token: {error}"
-        raise InvalidField(message, field="place.tokenFile", value=place.token_file, remedy="restart the pod") from error
+        raise InvalidField(
+            message, field="place.tokenFile", value=place.token_file, remedy="restart the pod"
+        ) from error
