@@ -185,7 +185,7 @@ def endless(state):
 
 
 SHOP = """\
-from agentworld import migration, on, rows, start
+from agentworld import migration, on, rows, start, view
 items = rows("items")
 {migrations}
 start({start})
