@@ -137,10 +137,12 @@ async def an_action_of_a_locked_block_is_not_reported_as_dropped(world):
     world.odd = [odd]
     world.machines[odd].excused = "it computes another result for a committed block"
     network = world.node(dying).network
-    publish = network.publish
+    publish, committed = network.publish, world.node("g0").ledger.height
 
     async def die_after_prevote(name, payload):
-        if name == topic(WORLD, "consensus.vote") and decode(Vote, payload).phase == PRECOMMIT:
+        vote = decode(Vote, payload) if name == topic(WORLD, "consensus.vote") else None
+        # The validator may still owe its precommit for the block of the registration.
+        if vote is not None and vote.phase == PRECOMMIT and vote.height > committed:
             world.later(0.2, lambda: world.machines[dying].crash(power=False))
             await asyncio.Event().wait()
         await publish(name, payload)
