@@ -145,7 +145,8 @@ async def an_action_of_a_locked_block_is_not_reported_as_dropped(world):
         if vote is not None and vote.phase == PRECOMMIT and vote.height > committed:
             world.later(0.2, lambda: world.machines[dying].crash(power=False))
             await asyncio.Event().wait()
-        await publish(name, payload)
+        if name != topic(WORLD, "head"):  # it commits the block with its own precommit, and must not announce that
+            await publish(name, payload)
 
     network.publish = die_after_prevote
     await expect_outcomes(world, [move], "pending")
