@@ -112,7 +112,12 @@ class Group:
         for network in networks:
             await network.start()
         self.introduce(*networks)
-        await eventually(lambda: all(len(network.connected()) == count - 1 for network in networks))
+
+        def is_settled(network: AnyNetwork) -> bool:
+            # On a busy machine both ends dial, and the stream that is still in its setup may replace the other.
+            return len(network.connected()) == count - 1 and not (self.kind == "tls" and network._handshakes)
+
+        await eventually(lambda: all(map(is_settled, networks)))
         if self.kind == "both":
             await eventually(lambda: all(len(one.streams) == len(one.libp2p.streams) == count - 1 for one in networks))
         return networks
