@@ -24,7 +24,7 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 
 ORIGINAL_ALIVE = (
-    "the original world is alive, so this copy stays apart from it for good; to recover for real, stop the original"
+    "the original world is alive, so this copy is permanently isolated from it; to replace the original, stop it"
     " and restore again"
 )
 REPLACED = (

@@ -3,7 +3,7 @@
 A scan compares listings with the ledger, which finds missing objects cheaply. It then reads back everything that a
 restore needs, and a few older blocks. Those are read in *rounds*. Each node starts a round at a random height, so that
 the nodes share the work. The rest of the round and the damaged heights are stored in the ledger, because a restart
-must neither start the round anew nor hide damage.
+must neither reset the round nor hide damage.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ node's ledger started, either 1 or the height of a snapshot; the node has not ex
 """
 
 BACKUP_SCAN = "backup_scan"
-"""The key in the ``facts`` table for ``Ledger.backup_scan``. If it is lost, the scans start anew."""
+"""The key in the ``facts`` table for ``Ledger.backup_scan``. If it is lost, the scans start over."""
 BACKUP_STANDING = "backup_standing"
 """The key in the ``facts`` table for ``Ledger.backup_standing``. If it is lost, the node only waits longer."""
 FAILING_RULES = "failing_rules"
