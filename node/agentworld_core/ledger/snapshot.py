@@ -21,6 +21,7 @@ from agentworld_core.world.tree import MAX_KEY_BYTES, MAX_VALUE_BYTES, Node, Tre
 CHUNK_BYTES = 256 * 1024
 CHUNK_LIMIT = 2 * CHUNK_BYTES
 MANIFEST_LIMIT = 64 * 1024 * 1024
+BLOCK_BYTES_PER_SNAPSHOT_BYTE = 6
 
 # Returns the blob with the given content id.
 Fetch = Callable[[str], bytes]
@@ -65,6 +66,16 @@ def build_snapshot(tree: Tree, *, world_id: str, height: int, since: Tree) -> En
     snapshot_ref = content_id(data)
     blobs[snapshot_ref] = data
     return EncodedSnapshot(snapshot_ref=snapshot_ref, manifest=manifest, blobs=blobs)
+
+
+def is_worth_keeping(*, snapshot_bytes: int, block_bytes: int) -> bool:
+    """Return whether a snapshot is kept permanently, on a disk, in a bucket or beside an archive.
+
+    The arguments are the bytes that the snapshot would add to the store, and those of the blocks since the last kept
+    snapshot. Kept snapshots thus take a fixed share of the space, and the distance between them depends on the size of
+    the state, but not on the age of the world.
+    """
+    return snapshot_bytes * BLOCK_BYTES_PER_SNAPSHOT_BYTE <= block_bytes
 
 
 def load_manifest(snapshot_ref: str, fetch: Fetch) -> SnapshotManifest:
