@@ -19,7 +19,7 @@ from typing import BinaryIO
 from agentworld_client.audit.archive_engine import read_engine_note
 from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveEntries, check_exported
 from agentworld_client.audit.archive_index import ArchiveIndex, IndexUnusable, index_path, is_index
-from agentworld_client.audit.checkpoint import ListsSnapshots, prove_genesis
+from agentworld_client.audit.checkpoint import prove_genesis
 from agentworld_client.errors import is_read_failure
 from agentworld_client.source import Tip, WorldSource
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound
@@ -55,7 +55,7 @@ RECEIPTS_LIMIT = 64 * 1024 * 1024
 BATCH_BYTES = 16 * 1024 * 1024
 
 
-class ArchiveSource(ListsSnapshots):
+class ArchiveSource:
     """An open archive as a ``WorldSource``. Use it as a context manager.
 
     ``engine`` names the engine that replayed the blocks at the export, or is empty if unknown. It is not signed.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-
 from agentworld_client.errors import VerificationFailed, is_read_failure
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
@@ -15,12 +13,17 @@ from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 
 
-class ListsSnapshots(ABC):
-    """A source that knows which snapshots it has, and for which the search for a missing one would be slow."""
+async def snapshot_before(source: WorldSource, height: int, *, interval: int) -> int:
+    """Return the height of a source's latest snapshot at or below ``height``, or 0. The answer is not verified.
 
-    @abstractmethod
-    def snapshot_before(self, height: int) -> int:
-        """Return the height of the latest available snapshot at or below ``height``, or 0."""
+    A source without the method ``snapshot_before`` is assumed to have the snapshot of every ``interval`` blocks.
+    """
+    latest = height - height % interval
+    if latest <= 0 or not hasattr(source, "snapshot_before"):
+        return max(latest, 0)
+    answer = source.snapshot_before(latest)
+    found: int = answer if isinstance(answer, int) else await answer  # an archive's method was released as synchronous
+    return found if 0 <= found <= latest and found % interval == 0 else latest
 
 
 def is_missing(error: AgentWorldError) -> bool:
@@ -56,9 +59,7 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     snapshot is invalid. Errors from reading the snapshot's block pass through.
     """
     prove_genesis(genesis)
-    snapshot_height = height - height % genesis.parameters.snapshot_interval
-    if isinstance(source, ListsSnapshots):
-        snapshot_height = source.snapshot_before(height)
+    snapshot_height = await snapshot_before(source, height, interval=genesis.parameters.snapshot_interval)
     bundles = await source.blocks(snapshot_height, limit=1) if snapshot_height > 0 else ()
     if not bundles:
         return chain_from_genesis(genesis)
