@@ -280,11 +280,11 @@ spec:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
                       to upgrade a running world. The default is the newest version. If the image differs from the operator's,
                       it is 3, or 4 with maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit
-                      with the error newer_format. Fixed when the world is created. The default for a new world is 6.
+                      with the error newer_format. Fixed when the world is created. The default for a new world is 7.
                     type: integer
                     format: int32
                     minimum: 1
-                    maximum: 6
+                    maximum: 7
                   maxStateBytes:
                     description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
                       need about four times as much memory. Use `agentworld proposal state-limit` to change the limit of a
@@ -4630,7 +4630,7 @@ spec:
                     type: integer
                     format: int32
                     minimum: 3
-                    maximum: 6
+                    maximum: 7
                 x-kubernetes-validations:
                 - rule: 'self.threshold <= (has(self.keys) && size(self.keys) > 0 ? size(self.keys) : 1)'
                   message: threshold must not exceed the number of governance keys, or no change could ever be approved
