@@ -19,6 +19,8 @@ ROW_BYTES = 130
 PAGES_PER_FOLDER = 1000
 _SEGMENT = re.compile(rf"([0-9]{{12}})-([0-9]{{12}})-({HASH_PATTERN})\.gz")
 _CONFIRMATION = re.compile(r"/([0-9]{12})$")
+_SNAPSHOT_ENTRY = re.compile(r"/snapshots/([0-9]{12})$")
+_MAX_HEIGHT = 10**12 - 1
 _HEAD = re.compile(rf"([1-9][0-9]{{0,11}}) ({HASH_PATTERN})\n".encode())
 
 
@@ -81,6 +83,17 @@ def read_page(data: bytes | None, name: str) -> list[Row]:
 def compressed_blob_name(genesis_hash: str, blob_id: str) -> str:
     """Return the object name of a blob that is stored beside the segments."""
     return f"{genesis_hash}/blobs/{blob_id}.gz"
+
+
+def snapshot_entry_name(genesis_hash: str, height: int) -> str:
+    """Return the name of the object that announces an uploaded snapshot. A greater height sorts first."""
+    return f"{genesis_hash}/snapshots/{max(0, _MAX_HEIGHT - height):012d}"
+
+
+def parse_snapshot_entry(path: str) -> int:
+    """Return the height of the snapshot that an object announces, or 0 for any other object."""
+    match = _SNAPSHOT_ENTRY.search(path)
+    return _MAX_HEIGHT - int(match[1]) if match else 0
 
 
 def segment_folder(height: int) -> str:

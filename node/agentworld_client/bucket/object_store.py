@@ -94,6 +94,7 @@ MIN_UPLOAD_RATE = 8_000
 """The bytes per second that the concurrent uploads must reach together. This ends one whose connection alone hangs."""
 MAX_LISTED_OBJECTS = 1_000_000
 """The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
+OBJECTS_PER_LISTING = 1000
 MAX_REPLACEMENTS = 4
 FOREIGN_OBJECTS_REMEDY = "remove from the bucket any objects that were not uploaded by a node"
 
@@ -272,6 +273,15 @@ class ObjectStore:
             if len(sizes) > limit:
                 raise TooLarge(f"has more than {limit} objects", field=folder, remedy=FOREIGN_OBJECTS_REMEDY)
         return dict(sorted(sizes.items()))
+
+    async def sizes_after(self, folder: str, name: str) -> dict[str, int]:
+        """Like ``sizes``, but list only the first ``OBJECTS_PER_LISTING`` objects that sort after ``name``."""
+        pages = aiter(self._store.list(folder, offset=name, chunk_size=OBJECTS_PER_LISTING))
+        page = await _receive(anext(pages, None)) or []
+        listed = [(item["path"], item["size"]) for item in page]
+        if listed != sorted(listed) or (listed and listed[0][0] <= name):  # the store does not sort, or cannot skip
+            listed = [item for item in (await self.sizes(folder)).items() if item[0] > name]
+        return dict(listed[:OBJECTS_PER_LISTING])
 
     async def folders(self, parent: str | None = None) -> list[str]:
         """Return the sorted prefixes ("folders") directly below ``parent``, by default below the world's prefix."""

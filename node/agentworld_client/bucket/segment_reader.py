@@ -71,10 +71,6 @@ class SegmentReader:
         self._downloaded: dict[SegmentName, bytes] = {}
         self._locks = WeakValueDictionary[SegmentName, asyncio.Lock]()
 
-    async def head(self) -> Head | None:
-        """Return the last confirmed block, or None if there is none. Segments work without confirmations."""
-        return (await self.end())[0]
-
     async def end(self) -> tuple[Head | None, list[SegmentName]]:
         """Return the head and the segments of the last page. If they end before the head, segments are lost."""
         names = await self.last_names()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections.abc import Sequence
 
@@ -12,6 +13,7 @@ from agentworld_client.bucket.layout import Row, last_on_page, segment_folder
 from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore, replaced_name
 from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
+from agentworld_client.bucket.snapshot_search import find_snapshot, list_snapshots
 from agentworld_client.source import Tip
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
@@ -20,6 +22,7 @@ from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TooLarge
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import block_hash_of
+from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, load_manifest
 from agentworld_core.messages import (
     GENESIS_LIMIT,
     MAX_BATCH_BYTES,
@@ -32,6 +35,8 @@ from agentworld_core.messages import (
     Revocations,
     WorldBlock,
 )
+
+log = logging.getLogger(__name__)
 
 MAX_PARALLEL_DOWNLOADS = 8
 """The number of blocks or documents that are downloaded concurrently."""
@@ -271,6 +276,39 @@ class BucketSource:
     async def has_separate_blob(self, content_hash: str) -> bool:
         """Return whether a blob has an object of its own, without downloading it."""
         return await self._separate_blobs.exists(content_hash)
+
+    async def snapshot_before(self, height: int) -> int:
+        """Return the height of the nearest snapshot at or below ``height`` of which no object is missing, or 0.
+
+        The caller must verify that block and its snapshot, and can ask again for a lower height if they are damaged.
+        """
+        interval = max(1, (await self.genesis()).parameters.snapshot_interval)
+        height = min(height, self._up_to or height)
+        heights = range(height - height % interval, 0, -interval)
+        if not heights:
+            return 0
+        listed = await list_snapshots(self._store, self.genesis_hash, up_to=height, interval=interval)
+        return await find_snapshot(heights, listed, is_complete=self._has_snapshot)
+
+    async def chunk_ids(self, snapshot_ref: str) -> list[str]:
+        """Download the manifest of a snapshot, and return the content ids of its chunks."""
+        data = await self.blob(snapshot_ref, limit=MANIFEST_LIMIT)
+        return list(dict.fromkeys(chunk.content_hash for chunk in load_manifest(snapshot_ref, lambda _: data).chunks))
+
+    async def _has_snapshot(self, height: int) -> bool:
+        try:
+            reference = (await self.header(height)).snapshot_ref
+            if reference is None:
+                return False
+            ids = await self.chunk_ids(reference)
+        except AgentWorldError as error:  # a failure of the store has another type here
+            log.debug("the bucket has no usable snapshot at height %d: %s", height, error)
+            return False
+        for start in range(0, len(ids), MAX_PARALLEL_SMALL_BLOCKS):
+            group = ids[start : start + MAX_PARALLEL_SMALL_BLOCKS]
+            if not all(await asyncio.gather(*map(self.has_separate_blob, group))):
+                return False
+        return True
 
     # Documents that cannot be derived from the blocks.
 

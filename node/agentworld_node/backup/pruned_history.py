@@ -162,6 +162,16 @@ class PrunedHistory:
                     break
         return tuple(bundles)
 
+    async def snapshot_before(self, height: int) -> int:
+        """Return the height of the bucket's nearest snapshot of a pruned block at or below ``height``, or 0.
+
+        Raises BucketUnavailable if the bucket fails, and Busy if too many reads are pending.
+        """
+        if not self.height:
+            return 0
+        async with self._reading() as (source, _):
+            return await source.snapshot_before(min(height, self.height))
+
     async def blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
         """Download the first few of these blobs that the bucket has, up to about 4 MiB, and return them by content id.
 

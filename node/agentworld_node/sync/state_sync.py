@@ -225,26 +225,26 @@ class StateSync:
         return offer.bundle, directories
 
     async def start_from_bucket(self, source: BucketSource) -> bool:
-        """Start the ledger from a recent snapshot in the bucket, and return whether that succeeded.
+        """Start the ledger from the last snapshot in the source, and return whether that succeeded.
 
-        Returns False if the bucket holds fewer than two snapshot intervals of blocks.
+        Returns False if the bucket has no snapshot, or fewer than two snapshot intervals of blocks.
         """
         tip, interval = await source.tip(), self.ledger.genesis.parameters.snapshot_interval
-        height = 0 if tip is None else tip.height - tip.height % interval
-        if height < 2 * interval:
+        height = 0 if tip is None or tip.height < 2 * interval else await source.snapshot_before(tip.height)
+        if not height:
             return False
         later_directories = (await source.directories())[1:]
         directory_ids, step = tuple(content_id(encode(item)) for item in later_directories), interval
         while True:
-            offer = SnapshotOffer(await source.block(height), directory_ids)
             try:
+                offer = SnapshotOffer(await source.block(height), directory_ids)
                 return await self._start_from(*await self._verify_offer(offer))
             except AgentWorldError as error:
-                # A copy of a live bucket may have blocks that are newer than its snapshots and directories.
-                if height <= step or self.ledger.failure is not None:
+                # The step grows, because many snapshots may share a damaged chunk.
+                if self.ledger.failure is not None or not (earlier := await source.snapshot_before(height - step)):
                     raise
                 log.warning("trying an earlier snapshot than that of block %d in the bucket: %s", height, error)
-                height, step = height - step, 2 * step
+                height, step = earlier, 2 * (height - earlier)
 
     async def _start_from(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
         """Download a verified block's snapshot, and start the ledger from it.

@@ -458,7 +458,7 @@ async def test_segments_start_with_the_upgrade_to_protocol_version_6(store: Memo
         use(world.nodes["v0"], tmp_path)
         await grow(world, "v0", 3)
         await eventually(lambda: node.bucket.height == 3, what="the old blocks in the bucket")
-        assert (await source.segments.head(), await source.segments.last_height()) == (None, 0)
+        assert await source.segments.end() == (None, [])
         await change_directory(world.nodes["v0"], rules=6)
         await world.commit("v0", registrations(1, prefix="later")[1])
         height = node.ledger.height

@@ -81,9 +81,9 @@ async def test_nodes_that_race_confirm_all_blocks_and_can_all_continue(
 ) -> None:
     nodes = [await locked.filled() for _ in heights]
     await asyncio.gather(*(node.upload_through(height) for node, height in zip(nodes, heights, strict=True)))
-    assert (await locked.source().segments.head()).height == max(heights)
+    assert (await locked.source().segments.end())[0].height == max(heights)
     await asyncio.gather(*(node.upload_through(18) for node in nodes))
-    assert (await locked.source().segments.head()).height == 18
+    assert (await locked.source().segments.end())[0].height == 18
     assert await locked.restored() == chain().bundles
     assert not await locked.paths(".repair")
 
@@ -122,7 +122,7 @@ async def test_a_damaged_object_gets_one_replacement(locked: Bucket, part: str) 
     assert await locked.restored() == chain().bundles
     assert await locked.source().blob(chain().bundles[-1].block.snapshot_ref)
     assert await locked.source().directories() == directories
-    assert (await locked.source().segments.head()).height == 18
+    assert (await locked.source().segments.end())[0].height == 18
     assert (await check_restorable(locked.source())).height == 18
 
 
