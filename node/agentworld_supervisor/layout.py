@@ -28,7 +28,7 @@ DATA_FILES = (
     r"((world|votes|alerts)\.sqlite(\.(new|rescued|checked))?|audit\.jsonl(\.new)?|pool\.(cbor|new))"
     r"(\.(damaged|newer)-[0-9]+)?(-wal|-shm|-journal)?"
     rf"|vetoes\.(txt|new)|{written('instance[.]json')}"
-    rf"|resume-voting|log/lock|states/([0-9]+|new)|native-modules/.*\.native|{format_v1.OWN_FILES}"
+    rf"|resume-voting|spare-space|log/lock|states/([0-9]+|new)|native-modules/.*\.native|{format_v1.OWN_FILES}"
 )
 """The paths in a node's data directory."""
 DEPLOYMENT_FILES = written(rf"record\.json|{BUILD_FILE}") + "|download/" + written(rf"{ID_PATTERN}\.(wasm|json)")

@@ -21,9 +21,10 @@ from agentworld_core.ids import ID_PATTERN
 from agentworld_node.ledger.blocks import GENESIS
 from agentworld_node.ledger.migration import copy_v1_votes, load_v1_data, migrate
 from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
-from agentworld_node.storage.errors import VotesMissing, typed_errors
+from agentworld_node.storage.errors import StorageFull, VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, create_dirs, take_lock
 from agentworld_node.storage.format_v1 import check_readable, install_guard, needs_migration, remove_guard, segments
+from agentworld_node.storage.space import delete_expendable_files, is_exhausted
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import VotesFile, check_wal
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
@@ -71,6 +72,8 @@ class DataDir:
             lock = take_lock(files.lock, path / LOCK, activity="is using this data directory")
         with contextlib.ExitStack() as stack:
             stack.callback(lock.close)
+            if is_exhausted(path, files):
+                delete_expendable_files(path)
             copy_id = files.identity(path / LOCK)
             if needs_migration(path):
                 check_readable(path)
@@ -84,6 +87,9 @@ class DataDir:
                     _check_votes_exist(path / VOTES)
                 check_wal(path / VOTES)
             votes = stack.enter_context(VotesFile(path / VOTES, files=files))
+            if is_exhausted(path, files):
+                with contextlib.suppress(StorageFull):  # the write below reports it, unless it fits into the WAL
+                    votes.truncate_wal()
             if needs_migration(path):
                 migrate(path, world, votes, reset_votes=reset_votes, progress=progress)
             stored_genesis = world.fact(GENESIS)

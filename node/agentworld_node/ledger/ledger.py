@@ -178,6 +178,7 @@ class Ledger:
             None  # deletes old snapshots and blocks; it may wait for other nodes
         )
         self.persistence = Persistence(data_dir, files)
+        self.persistence.space.snapshot_bytes = lambda: self.chain.tree.weight
         data_dir.world.on_damaged = self.fail  # the next start salvages the readable data
         self._rekey: tuple[int, Directory] | None = None
         self.is_replaced_by: Callable[[Directory, int], bool] = lambda _directory, _height: False
@@ -719,6 +720,7 @@ class Ledger:
 
         A commit that has started is completed even if the caller is canceled.
         """
+        await self.persistence.wait_for_room()
         return await asyncio.shield(start_shared_task(self._apply(bundle, execution), name="commit"))
 
     async def store_blobs(self, items: Iterable[bytes]) -> None:
@@ -727,6 +729,7 @@ class Ledger:
         They become durable with the next commit, so a crash before that can lose them.
         """
         blobs = list(items)  # the write may be retried, which would find an iterator exhausted
+        await self.persistence.wait_for_room()
         await self.persistence.write(lambda: self._world.put(blobs, durable=False))
 
     async def add(self, bundle: BlockBundle, links: ChainLinks) -> None:
@@ -736,6 +739,7 @@ class Ledger:
         the resulting chain head as ``links``. It must also have stored the block's events and receipts, and its
         snapshot if a peer still has that. Raises BlobNotFound if the events or receipts are missing.
         """
+        await self.persistence.wait_for_room()
         await asyncio.shield(start_shared_task(self._add(bundle, links), name="commit"))
 
     async def _add(self, bundle: BlockBundle, links: ChainLinks) -> None:
@@ -767,6 +771,7 @@ class Ledger:
         StateMismatch if the directories of ``chain`` do not extend this node's own, and BlobNotFound if a blob is
         missing.
         """
+        await self.persistence.wait_for_room()
         return await asyncio.shield(start_shared_task(self._begin_at(chain, bundle), name="begin-at-snapshot"))
 
     async def _begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
@@ -823,6 +828,7 @@ class Ledger:
         The caller has stored their execution results. Raises StateMismatch if the blocks are not adjacent to the first
         one, and BlobNotFound if a result is missing.
         """
+        await self.persistence.wait_for_room()
         async with self._history_lock:
             if bundles[-1].block.height != self.first_height - 1:
                 raise StateMismatch(

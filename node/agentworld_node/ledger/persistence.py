@@ -3,6 +3,9 @@
 A write that meets a full disk or another process's lock is retried until it succeeds, unless ``retries_writes`` is
 False. Any other error is permanent. After a failed sync, the page cache may show data that the disk has lost, so the
 node must restart and continue from the data that is really on disk.
+
+``write`` may use the reserve of disk space (see ``storage.space``). Code that adds blocks, blobs or snapshots must
+therefore call ``wait_for_room`` first.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
@@ -18,12 +22,15 @@ from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.filesystem import FileSystem
+from agentworld_node.storage.space import DiskSpace
 
 log = logging.getLogger(__name__)
 
 WRITE_RETRY_SECONDS = 1.0
 CHECKPOINT_BYTES = 16 * 1024 * 1024
 """A checkpoint starts after this many bytes of writes. This limits the WAL that a start after a crash must read."""
+VOLUME_REMEDY = "expand the volume or free up disk space, or enable spec.storage.pruneToBucket"
+LIMIT_REMEDY = "increase that limit, or enable spec.storage.pruneToBucket"
 
 
 class Persistence:
@@ -36,7 +43,13 @@ class Persistence:
         self.retries_writes = True
         self.max_bytes = 0
         """The size of the world database at which the node stops accepting new work. 0 means no limit."""
+        self.space = DiskSpace(data_dir.world, data_dir.votes, files)
         self._is_at_limit = False
+        self._is_short = False  # whether only the reserve is left
+        self._has_had_room = False  # without this, a full node would use up its margin after each restart
+        self._space_lock = asyncio.Lock()
+        self._reclaim_problem = ""
+        self._writes_without_space: set[object] = set()
         # The file that each waiting write has found locked. One flag would not do: a vote that is written meanwhile
         # would clear it while the world file is still locked.
         self._locked_files: dict[object, str] = {}
@@ -53,10 +66,13 @@ class Persistence:
         """The reason why the node temporarily accepts no new work, or None if it does accept work."""
         if self.full and self._is_at_limit:
             cause = "the data directory is full: it has reached spec.storage.maxBlobBytes"
-            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy="increase that limit")
+            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=LIMIT_REMEDY)
+        if self.full and self._reclaim_problem:
+            remedy = "expand the volume, or free up 64 MiB of disk space and enable spec.storage.pruneToBucket"
+            cause = "the data directory is full, and has no room even to delete blocks"
+            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=remedy)
         if self.full:
-            remedy = "free up disk space or expand the volume"
-            return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=remedy)
+            return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=VOLUME_REMEDY)
         # Report the first locked file, if any. The dict is copied because this may run outside the event loop.
         for name in tuple(self._locked_files.values()):
             remedy = "close the program that is writing to the file (use `fuser` to find it)"
@@ -80,24 +96,59 @@ class Persistence:
             await self._failed.wait()
         return self.failure
 
+    async def wait_for_room(self) -> None:
+        """Wait until the volume has more free space than the reserve. Do not hold a lock that pruning needs."""
+        while self.retries_writes and self.failure is None and not await self.check_space():  # noqa: ASYNC110
+            await asyncio.sleep(self.retry_seconds)
+
+    async def check_space(self) -> bool:
+        """Return whether the volume has room for more blocks, and update ``full``. Reclaim space if it has none."""
+        async with self._space_lock:
+            is_short = self.space.is_short(with_margin=not self._has_had_room)
+            if is_short:
+                await self._reclaim(is_exhausted=False)
+                is_short = self.space.is_short(with_margin=True)
+            self._has_had_room = not is_short
+            if is_short != self._is_short:
+                self._is_short = is_short
+                self.update_full_flag()
+        return not is_short
+
+    async def _reclaim(self, *, is_exhausted: bool) -> None:
+        try:
+            await self._run_in_thread(partial(self.space.reclaim, is_exhausted=is_exhausted))
+        except StorageFull as error:
+            if str(error) != self._reclaim_problem:
+                log.warning("failed to reclaim disk space, will retry: %s", error)
+            self._reclaim_problem = str(error)
+        except Busy as error:
+            log.info("failed to reclaim disk space, will retry: %s", error)
+        except AgentWorldError as error:
+            self.fail(error)
+        else:
+            self._reclaim_problem = ""
+
     async def write(self, work: Callable[[], object], *, is_small: bool = False) -> None:
         """Run ``work``, a function that writes to the databases, and return once it has succeeded.
 
         The function is called again while the disk is full or a database is locked, so it must be safe to repeat. It
         runs in a thread, but if ``is_small`` is set and the disk is fast, it may run on the event loop.
         """
+        if self.space.is_tight and self._checkpoint_task is not None and not self._checkpoint_task.done():
+            await asyncio.wait([self._checkpoint_task])  # otherwise the WAL could outgrow the reserve
         this_write = object()
         try:
             # Poll, because no event signals that disk space or a lock has become available.
             while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110
                 await asyncio.sleep(self.retry_seconds)
         finally:
+            self._writes_without_space.discard(this_write)
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
         self.update_full_flag()
-        is_checkpointing = self._checkpoint_task is not None and not self._checkpoint_task.done()
-        if self._data_dir.world.uncheckpointed_bytes > CHECKPOINT_BYTES and not is_checkpointing:
-            self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
+        if self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes):
+            if self._checkpoint_task is None or self._checkpoint_task.done():
+                self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:
         """Run ``work`` once, and return False if it must be retried because of a full disk or a lock."""
@@ -110,7 +161,9 @@ class Persistence:
                 raise
             if not self.full:
                 log.error("the data directory is full; waiting for free space: %s", error)  # noqa: TRY400
+            self._writes_without_space.add(this_write)
             self.full, self._is_at_limit = True, False
+            await self._reclaim(is_exhausted=True)
             return False
         except Busy as error:
             if not self.retries_writes:
@@ -157,14 +210,21 @@ class Persistence:
     def update_full_flag(self) -> None:
         """Recompute ``full``, the flag that makes the node refuse new work for lack of space.
 
-        It is set if the world database has reached its size limit (``max_bytes``), and cleared otherwise.
+        It is set while the world database is at its size limit (``max_bytes``), the volume has only its reserve left,
+        or a write waits for space.
         """
-        full = 0 < self.max_bytes <= self._data_dir.world.used_bytes
-        if full and not self.full:
-            log.error("the data directory has reached spec.storage.maxBlobBytes; rejecting new actions")
-        if self.full and not full:
+        was_full, lacks_space = self.full, self._is_short or bool(self._writes_without_space)
+        self._is_at_limit = not lacks_space and 0 < self.max_bytes <= self._data_dir.world.used_bytes
+        self.full = lacks_space or self._is_at_limit
+        if self.full and not was_full:
+            log.error("rejecting new actions: %s", self.write_problem)
+        if was_full and not self.full:
             log.info("the data directory has free space again")
-        self.full = self._is_at_limit = full
+
+    @property
+    def used_bytes(self) -> int:
+        """The size of the world database, as it counts toward ``max_bytes``."""
+        return self._data_dir.world.used_bytes
 
     def close(self) -> None:
         """Close the data directory, after any transaction in progress has finished."""

@@ -8,13 +8,22 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shutil
 import sqlite3
 import stat
 from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple
 
 from agentworld_client.util.files import sync_directory, sync_file
 from agentworld_node.storage.errors import DataDirLocked, StorageFailed
+
+
+class Volume(NamedTuple):
+    """The size and the free space of a file system in bytes. As in ``df``, space for other users is left out."""
+
+    size: int
+    free: int
 
 
 class File:
@@ -78,6 +87,21 @@ class FileSystem:
         except (FileNotFoundError, NotADirectoryError):
             return None
         return status.st_size if stat.S_ISREG(status.st_mode) else None
+
+    def volume(self, path: Path) -> Volume | None:
+        """Measure the file system that holds a path. Return None if it reports no size, as some FUSE drivers do."""
+        try:
+            usage = shutil.disk_usage(path)
+        except OSError:
+            return None
+        size = usage.used + usage.free
+        return Volume(size, usage.free) if size else None
+
+    def allocate(self, path: Path, size: int) -> None:
+        """Extend a file to ``size`` bytes. They are random, so that they take space on a compressing file system."""
+        with path.open("ab") as file:
+            while (missing := size - file.tell()) > 0:
+                file.write(os.urandom(min(missing, 64 * 1024)))
 
     def identity(self, path: Path) -> str:
         """Return a string that distinguishes an unmodified file from any copy of it: its inode number and ctime."""

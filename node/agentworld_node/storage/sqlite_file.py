@@ -150,6 +150,17 @@ class SqliteFile(ABC):
         if verdict != "ok":
             raise self._damage_error(verdict)
 
+    @property
+    def path(self) -> Path:
+        """The path of the database file."""
+        return self._path
+
+    def truncate_wal(self) -> bool:
+        """Copy the WAL into the database, and release its disk space. Return False if a reader still needs it."""
+        with self.without_waiting(), self._use_connection() as connection:
+            is_blocked, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+        return not is_blocked
+
     def begin_read(self) -> None:
         """Start a read transaction, so that all queries see the current content until the database is closed.
 

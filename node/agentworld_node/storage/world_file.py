@@ -352,9 +352,19 @@ class WorldFile(SqliteFile):
                     is_blocked, _, _ = connection.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()
                     self._is_checkpoint_complete = not is_blocked
 
+    def truncate_wal(self) -> bool:
+        self.checkpoint()  # does most of the work without blocking this process's queries
+        with self._checkpoint_lock, self._lock, self._reader_lock:
+            return super().truncate_wal()
+
     def _data_version(self) -> int:
         """Return a number that changes with every commit that writes a page, in this process or in another."""
         return int(self._rows("PRAGMA data_version")[0][0])
+
+    @property
+    def total_bytes(self) -> int:
+        """The size that the database file has after the next checkpoint."""
+        return self._pages()[0] * _PAGE_BYTES
 
     @property
     def used_bytes(self) -> int:

@@ -302,6 +302,9 @@ class CrashDisk:
             self._durable_folders |= {folder for folder in self._folders if folder.parent == path}
             self.finish()
 
+    def volume(self, _path: Path) -> None:
+        """Report no size, so that the free space of the real disk does not affect a simulation."""
+
     def identity(self, _path: Path) -> str:
         return ""
 
