@@ -27,7 +27,8 @@ from agentworld_core.membership.parties import address_of, party_of, party_of_id
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Instance
 from agentworld_node.network.interface import Peer, PeerUnavailable
-from agentworld_node.network.tls import TlsNetwork, TlsStream
+from agentworld_node.network.tls import TlsNetwork
+from agentworld_node.network.tls_stream import TlsStream
 from agentworld_node.util.aio import sleep_aligned
 
 logger = logging.getLogger(__name__)

@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_core.access import AccessPolicy
 from agentworld_core.peer_admission import PeerAdmission
-from agentworld_node.network import dialer, handshake, stream, tls
+from agentworld_node.network import dialer, handshake, stream, tls, tls_stream
 from agentworld_node.network.frames import FrameWriter, Kind, Message, encode_request
 from agentworld_node.network.gate import MAX_PROOFS_BYTES
 from agentworld_node.network.interface import Peer
@@ -158,13 +158,13 @@ async def test_the_proof_of_another_node_admits_no_peer(nets: Group) -> None:
 async def test_nothing_is_served_before_admission(
     nets: Group, monkeypatch: pytest.MonkeyPatch, messages: list[tuple[Kind, bytes]]
 ) -> None:
-    def send_messages(dialing: tls.TlsStream) -> None:
+    def send_messages(dialing: tls_stream.TlsStream) -> None:
         writer = FrameWriter(queue_bytes=1024)
         for kind, body in messages:
             writer.put(Message(kind, 1, body), "in order")
         dialing._transport.write(writer.take())
 
-    monkeypatch.setattr(tls.TlsStream, "_request_setup", send_messages)
+    monkeypatch.setattr(tls_stream.TlsStream, "_request_setup", send_messages)
     node = await start(nets, closed())
     received = listen(node)
     await start(nets, dials=[node])
@@ -176,15 +176,15 @@ async def test_a_dialer_that_ignores_its_refusal_is_closed_by_the_handshake_time
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", 1.0)
-    handle_message, dialing = tls.TlsStream.handle_message, []
+    handle_message, dialing = tls_stream.TlsStream.handle_message, []
 
-    def ignore_refusal(self: tls.TlsStream, message: Message) -> None:
+    def ignore_refusal(self: tls_stream.TlsStream, message: Message) -> None:
         if message.kind is Kind.REFUSED:
             dialing.append(self)
         else:
             handle_message(self, message)
 
-    monkeypatch.setattr(tls.TlsStream, "handle_message", ignore_refusal)
+    monkeypatch.setattr(tls_stream.TlsStream, "handle_message", ignore_refusal)
     monkeypatch.setattr(dialer, "_DIAL_TIMEOUT_SECONDS", 2 * PATIENCE)
     await start(nets, dials=[await start(nets, closed())])
     await eventually(lambda: bool(dialing))

@@ -19,7 +19,7 @@ from agentworld_core.membership.parties import party_of_id, with_party_labels
 from agentworld_core.messages import Member
 from agentworld_core.planning.node_config import Instance
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network import dialer, handshake, instance_guard, tls
+from agentworld_node.network import dialer, handshake, instance_guard, tls_stream
 from agentworld_node.network.instance_guard import INSTANCE_FILE, InstanceGuard
 from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig
@@ -108,7 +108,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     monkeypatch.setattr(instances, "LOOK_MS", 50)
     monkeypatch.setattr(instances, "STRAGGLER_MS", FOREVER_MS)
     monkeypatch.setattr(instance_guard, "TICK_SECONDS", 0.05)
-    monkeypatch.setattr(tls, "_LINGER_SECONDS", 0.1)
+    monkeypatch.setattr(tls_stream, "_LINGER_SECONDS", 0.1)
     monkeypatch.setattr(dialer, "_MAX_BACKOFF_SECONDS", 0.3)
     world = World(tmp_path)
     yield world
@@ -216,7 +216,7 @@ async def test_a_lying_party_cannot_stop_a_recovery(world: World, monkeypatch: p
     world.found("ada-0", "bo-0", "cy-0", "di-0")
     liar, cy, di = [await world.start(name) for name in ("bo-0", "cy-0", "di-0")]
 
-    async def object_with_own_signature(stream: tls.TlsStream) -> bytes:
+    async def object_with_own_signature(stream: tls_stream.TlsStream) -> bytes:
         return instances.sign_life(liar.network.identity, liar.guard.claim, nonce=stream.peer_nonce)
 
     liar.guard.vet = object_with_own_signature

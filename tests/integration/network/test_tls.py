@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 import pytest
 import uvloop
 
-from agentworld_node.network import handshake, lookup, stream, tls
+from agentworld_node.network import handshake, lookup, stream, tls, tls_stream
 from agentworld_node.network.envelopes import add_length_prefix
 from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, Kind, encode_request
 from agentworld_node.network.interface import Limits, Peer, PeerUnavailable, RequestFailed
@@ -290,7 +290,7 @@ async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets:
     await one.start()
     await two.start()
     pieces = frame(Kind.TOPICS | 0x80, bytes(MAX_FRAGMENT_BYTES))
-    monkeypatch.setattr(tls.TlsStream, "send_names", lambda stream, *_: stream._transport.write(pieces))
+    monkeypatch.setattr(tls_stream.TlsStream, "send_names", lambda stream, *_: stream._transport.write(pieces))
     with pytest.raises(PeerUnavailable):
         await two._dial("127.0.0.1", one.port, one.peer_id)
     assert one.counters()["connections_aborted"] == 1

@@ -21,7 +21,7 @@ from agentworld_node.network.frames import (
 from agentworld_node.network.handshake import Handshake, HandshakeError
 from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.lookup import parse_items, parse_provider
-from agentworld_node.network.tls import parse_name_list
+from agentworld_node.network.tls_stream import parse_name_list
 
 # Reuse the import of the adapter, because libp2p cannot be imported as a whole with our dependencies.
 rpc_pb2 = gossip.rpc_pb2
