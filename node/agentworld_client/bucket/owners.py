@@ -58,6 +58,11 @@ class Owners:
         """Return the instances of a party that have a record of one kind."""
         return {record.instance_id for record in self.select(kind, party)}
 
+    def claimed_height(self, instance: Instance) -> int | None:
+        """Return the last block that an instance has inherited with its claims, or None if it has made no claim."""
+        claims = self.select(CLAIM, instance.party)
+        return max((record.height for record in claims if record.instance_id == instance.id), default=None)
+
     def next_signal_name(self, genesis_hash: str) -> str:
         """Return the object that follows the next claim. The owner polls it, because a listing costs much more."""
         return f"{genesis_hash}/owners/signal_{self.last_signal + 1}"

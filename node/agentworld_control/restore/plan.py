@@ -17,7 +17,7 @@ from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_control.restore.manifests import complete_manifests
 from agentworld_control.restore.rekey import prepare_restore_keys
-from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
+from agentworld_control.restore.restore_point import RestorePoint, find_restore_point, open_key_backups
 from agentworld_control.restore.unsigned_backup import find_offline_key_ids
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -46,11 +46,15 @@ class RestorePlan:
     rekey: Draft | None = None
     warnings: tuple[str, ...] = ()
 
-    def build_handoff(self, past: RestoreSpec | None = None) -> RestoreHandoff:
-        """Return the plan in the operator's form. ``past`` is the bucket with the blocks, if not the World's own."""
+    def check_storage_role(self) -> None:
+        """Raise InvalidField unless the nodes can fetch the blocks themselves."""
         if not self.topology.party and not self.topology.storage_node_names:
             message = "no Validator has the role storage, so none would read the blocks from the bucket"
             raise InvalidField(message, field="spec.roles", remedy="add that role to a Validator")
+
+    def build_handoff(self, past: RestoreSpec | None = None) -> RestoreHandoff:
+        """Return the plan in the operator's form. ``past`` is the bucket with the blocks, if not the World's own."""
+        self.check_storage_role()
         return RestoreHandoff(
             genesis=self.genesis,
             kept=dataclasses.replace(self.keys, manifests=self.manifests),
@@ -71,15 +75,18 @@ async def plan_restore(
     new_keys: bool = False,
     key_copy: KeyBackup | None = None,
     referenced_keys: Sequence[Ed25519Signer] = (),
+    point: RestorePoint | None = None,
 ) -> RestorePlan:
     """Plan the restore to ``height``, or to the newest block. Raise an AgentWorldError that explains what is missing.
 
     ``declared`` are the user's resources, which replace those in the bucket. ``identity`` is the age key for the key
     backups. ``key_copy`` is the user's own copy of the keys, which may be outdated. ``referenced_keys`` are the keys
-    and network identities that the backend already has.
+    and network identities that the backend already has. ``point`` is the restore point at ``height``, if the caller has
+    already found it.
     """
     has_other_keys = bool(new_keys or key_copy or referenced_keys)
-    point = await find_restore_point(source, height=height, identity=identity, has_other_keys=has_other_keys)
+    point = point or await find_restore_point(source, height=height, identity=None)
+    point = await open_key_backups(source, point, identity=identity, has_other_keys=has_other_keys)
     genesis = await source.genesis()
     if key_copy is not None:
         point = dataclasses.replace(point, opened=(*point.opened, key_copy))

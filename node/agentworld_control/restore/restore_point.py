@@ -113,6 +113,13 @@ async def find_restore_point(
         history=chain.directories,
         committed=chain.committed,
     )
+    return await open_key_backups(source, point, identity=identity, has_other_keys=has_other_keys)
+
+
+async def open_key_backups(
+    source: BucketSource, point: RestorePoint, *, identity: str | None, has_other_keys: bool
+) -> RestorePoint:
+    """Add the key backups to a restore point that was found without an ``identity``."""
     if identity is None:
         return point
     if encrypted := await source.sealed_keys():

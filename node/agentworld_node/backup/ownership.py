@@ -257,8 +257,8 @@ class BucketOwnership:
         standing = standing_of(owners, instance, was_owner=stored == Standing.OWNER.value)
         if standing in (Standing.CANDIDATE, Standing.REFUSED) and view.inherited_height is None:
             # The nodes of a new copy must stop at the same block, although the original may still be uploading.
-            claimed = [item.height for item in owners.select(CLAIM, instance.party) if item.instance_id == instance.id]
-            view.inherited_height = max(claimed) if claimed and not stored else await self._inheritable_height(store)
+            claimed = None if stored else owners.claimed_height(instance)
+            view.inherited_height = await self._inheritable_height(store) if claimed is None else claimed
         if owners.select(OWNER, instance.party) != view.owners.select(OWNER, instance.party):
             view.waited_seconds = 0.0  # a new owner gets the whole time to object
         view.owners, view.standing = owners, standing

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_client.bucket.owners import CLAIM, OWNER, Owners, Standing, find_successor, standing_of
+from agentworld_client.bucket.owners import OWNER, Owners, Standing, find_successor, standing_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.node_config import Instance
 
@@ -30,7 +30,7 @@ def find_own_backup(owners: Owners, instance: Instance, *, bucket_height: int) -
             f" this world. Keep the validators' volumes. {_GUIDE}"
         )
         return OwnBackup(min(bucket_height, successor.height), problem)
-    if claims := [record for record in owners.select(CLAIM, instance.party) if record.instance_id == instance.id]:
-        return OwnBackup(min(bucket_height, claims[0].height))
+    if (claimed := owners.claimed_height(instance)) is not None:
+        return OwnBackup(min(bucket_height, claimed))
     # Nodes before 0.5.0 upload without any record.
     return None if owners.select(OWNER, instance.party) else OwnBackup(bucket_height)

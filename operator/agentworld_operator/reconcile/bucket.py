@@ -11,15 +11,16 @@ import contextlib
 import dataclasses
 import logging
 import urllib.request
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import TypeVar
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
-from agentworld_client.bucket.owners import Owners, read_owners
+from agentworld_client.bucket.owners import read_owners
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
 from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.plan import plan_restore
-from agentworld_control.restore.restore_point import find_restore_point
+from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry
@@ -42,6 +43,8 @@ from agentworld_operator.resources.objects import Object, data_of, identity_secr
 from agentworld_operator.settings import Settings
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 RESTORE_TIMEOUT_SECONDS = 100.0
 """The timeout for finding a restore point. The search occupies a worker that other Worlds need."""
@@ -186,13 +189,13 @@ class _RestorePointSearch:
             source = BucketSource(store, genesis_hash)
             point = await find_restore_point(source, height=restore.height, identity=None)
             if source_bucket == own_bucket and not point.is_past:
-                return await self._plan(source, user_keys, height=restore.height)
+                return await self._plan(source, user_keys, height=restore.height, point=point)
         own_ids = await self._read_own_ids(genesis_hash, point.height)
         with self.access.open(source_bucket, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             source_ids = {height: await source.block_id(height) for height in own_ids}
             if not _has_own_continuation(own_ids, source_ids, point.height):
-                return await self._plan(source, user_keys, height=restore.height, origin=source_bucket)
+                return await self._plan(source, user_keys, height=restore.height, point=point, origin=source_bucket)
         # The world was restored from this point before, has committed blocks since, and has been lost again.
         with self.access.open(own_bucket or source_bucket, _STORE_FIELD) as store:
             return await self._plan(BucketSource(store, genesis_hash), user_keys, height=None)
@@ -218,6 +221,7 @@ class _RestorePointSearch:
         user_keys: Mapping[str, Ed25519Signer],
         *,
         height: int | None,
+        point: RestorePoint | None = None,
         origin: ObjectStoreSpec | None = None,
     ) -> RestoreHandoff:
         identity = None
@@ -232,6 +236,7 @@ class _RestorePointSearch:
             now_ms=self.now_ms,
             new_keys=self.restore.new_keys,
             referenced_keys=[*user_keys.values()],
+            point=point,
         )
         for warning in plan.warnings:
             log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
@@ -390,23 +395,25 @@ async def describe_other_worlds(scope: WorldScope, *, own_hash: str = "") -> str
 
 async def read_bucket_height(scope: WorldScope, genesis_hash: str) -> int | None:
     """Return the height of a world's last block in the World's bucket, or None if the operator cannot read it."""
-    content = await _read_height_and_owners(scope, genesis_hash)
-    return None if content is None else content[0]
+    return await _try_own_bucket(scope, lambda store: _read_height(store, genesis_hash))
 
 
-async def _read_height_and_owners(scope: WorldScope, genesis_hash: str) -> tuple[int, Owners] | None:
+async def _read_height(store: ObjectStore, genesis_hash: str) -> int:
+    tip = await BucketSource(store, genesis_hash).tip()
+    return 0 if tip is None else tip.height
+
+
+async def _try_own_bucket(scope: WorldScope, read: Callable[[ObjectStore], Awaitable[T]]) -> T | None:
     bucket = scope.world.spec.storage.object_store
     if bucket is None or not bucket.has_credentials:
         return None
     try:
         async with _open_own_bucket(scope, seconds=HEIGHT_TIMEOUT_SECONDS) as store:
-            tip = await BucketSource(store, genesis_hash).tip()
-            owners = await read_owners(store, genesis_hash)  # afterwards, so that the writer of the tip is listed
+            return await read(store)
     except AgentWorldError as error:
         # This is not a fault of the World, because its nodes may reach a bucket that the operator cannot.
         log.info("failed to read the backup height from the bucket of World %s: %s", scope.world.name, error)
         return None
-    return (0 if tip is None else tip.height), owners
 
 
 async def read_hibernated_backup(
@@ -420,8 +427,10 @@ async def read_hibernated_backup(
     has_validator_pods = any(pod.exists for pod in cluster.validators.values())
     if nodes.genesis is None or not scope.world.spec.hibernated or has_validator_pods:
         return None
-    content = await _read_height_and_owners(scope, nodes.genesis_hash)
-    if content is None:
-        return None
-    height, owners = content
-    return find_own_backup(owners, find_instance(scope), bucket_height=height)
+
+    async def read(store: ObjectStore) -> OwnBackup | None:
+        height = await _read_height(store, nodes.genesis_hash)
+        owners = await read_owners(store, nodes.genesis_hash)  # afterwards, so that the writer of the tip is listed
+        return find_own_backup(owners, find_instance(scope), bucket_height=height)
+
+    return await _try_own_bucket(scope, read)
