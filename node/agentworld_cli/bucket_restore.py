@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -16,13 +16,14 @@ from urllib.parse import unquote, urlsplit
 from rich.text import Text
 
 from agentworld_cli.output import errors
-from agentworld_cli.progress import progress_bar
+from agentworld_cli.progress import Advance, progress_bar
 from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
+from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
 from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_client.util.clock import unix_ms
@@ -31,7 +32,7 @@ from agentworld_client.util.text import listing
 from agentworld_control.restore.plan import RestorePlan, plan_restore
 from agentworld_control.restore.restore_point import NO_KEY_BACKUP
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
+from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.resources import World, parse_manifest
@@ -46,9 +47,11 @@ from agentworld_supervisor.restore import (
     build_resumed_manifests,
     is_same_bucket,
     read_key_dir,
+    restore_from_snapshot,
     restore_world,
 )
 
+LONG_HISTORY_BLOCKS = 10_000
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
 _SESSION_TOKEN = "session token"  # noqa: S105 - a name that no entry of a Secret can have
 _CREDENTIALS_REMEDY = "use -f to pass a Secret that contains accessKeyId and secretAccessKey"
@@ -65,6 +68,7 @@ class RestoreJob:
     documents: Sequence[tuple[str, object]]
     credentials: Mapping[str, bytes]
     genesis_hash: str | None
+    from_snapshot: bool = False
 
     @property
     def world(self) -> World:
@@ -97,7 +101,7 @@ class RestoreJob:
                 "no bucket credentials were provided for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY
             )
         self._warn_of_missing_secrets(self.manifest_set.secrets)
-        with progress_bar("verifying") as advance:
+        with self._reading_blocks("verifying") as advance:
             generated = await build_restore_manifests(
                 self.source,
                 self.plan,
@@ -105,6 +109,7 @@ class RestoreJob:
                 manifest_set=self.manifest_set,
                 trusted_genesis=self.genesis_hash,
                 progress=advance,
+                from_snapshot=self.from_snapshot,
             )
         await _warn_if_bucket_grew(self.source, self.plan)
         errors.print(Text(self.describe_backup()))
@@ -123,7 +128,7 @@ class RestoreJob:
         ]
 
     async def into(self, world_dir: Path) -> VerificationReport:
-        """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
+        """Verify the blocks in the bucket, and create the world in a directory on this machine."""
         store_spec = self.world.spec.storage.object_store
         entries = store_spec.secrets if store_spec and self.credentials else ()
         bucket_secrets = {entry.file_name: self.credentials[entry.key] for entry in entries}
@@ -132,19 +137,65 @@ class RestoreJob:
         self._warn_of_missing_secrets(secrets)
         if self.world.spec.trust.entry and CA_BUNDLE_FILE not in self.manifest_set.secrets:
             _warn(f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest")
-        with progress_bar("restoring") as advance:
-            report = await restore_world(
-                self.source,
-                self.plan,
-                world_dir,
-                manifest_set=self.manifest_set,
-                secrets=secrets,
-                trusted_genesis=self.genesis_hash,
-                sandbox=new_sandbox(),
-                progress=advance,
-            )
+        with self._reading_blocks("restoring") as advance:
+            if self.from_snapshot:
+                await self._check_access_of_nodes()
+                report = await restore_from_snapshot(
+                    self.source,
+                    self.plan,
+                    world_dir,
+                    manifest_set=self.manifest_set,
+                    secrets=secrets,
+                    location=self.store_spec,
+                    credentials=self.credentials,
+                    progress=advance,
+                )
+            else:
+                report = await restore_world(
+                    self.source,
+                    self.plan,
+                    world_dir,
+                    manifest_set=self.manifest_set,
+                    secrets=secrets,
+                    trusted_genesis=self.genesis_hash,
+                    sandbox=new_sandbox(),
+                    progress=advance,
+                )
         await _warn_if_bucket_grew(self.source, self.plan)
         return report
+
+    @contextmanager
+    def _reading_blocks(self, label: str) -> Iterator[Advance]:
+        """Show a progress bar, and suggest another option if the history is long or turns out to be damaged."""
+        if not self.from_snapshot and (height := self.plan.point.height) >= LONG_HISTORY_BLOCKS:
+            _warn(f"this reads all {height} blocks first. To start the world sooner, add --from-snapshot")
+        try:
+            with progress_bar(label) as advance:
+                yield advance
+        except (VerificationFailed, HashMismatch, NotFound) as error:
+            advice = "add --from-snapshot, which needs no block before the last snapshot"
+            if self.from_snapshot:
+                advice = "use --height to restore the world before the damage"
+            error.remedy = f"{error.remedy}. Alternatively, {advice}" if error.remedy else advice
+            raise
+
+    async def _check_access_of_nodes(self) -> None:
+        """Raise InvalidField if this command has opened the bucket with settings that local nodes do not get."""
+        if not self.credentials and not self.store_spec.uses_workload_identity:
+            message = "the nodes must read the bucket, but do not get credentials with AWS_SESSION_TOKEN, which expire"
+            raise InvalidField(message, field="--from-snapshot", remedy=_CREDENTIALS_REMEDY)
+        if not os.environ.get("AWS_CA_BUNDLE"):
+            return
+        store = dataclasses.replace(self.store_spec, secret_ref=SecretName(name="bucket") if self.credentials else None)
+        bundle, world_id = self.manifest_set.secrets.get(CA_BUNDLE_FILE), self.plan.genesis.world_id
+        ca_bundle = parse_ca_bundle(bundle, CA_BUNDLE_FIELD) if bundle else ""
+        try:
+            with open_store(store, lambda entry: self.credentials[entry.key], world_id, ca_bundle=ca_bundle) as objects:
+                await find_genesis(objects, self.source.genesis_hash)
+        except NotAvailable as error:
+            message = f"the nodes must read the bucket, but do not use AWS_CA_BUNDLE: {error.message}"
+            remedy = f"use -f to pass the World and the ConfigMap of {CA_BUNDLE_FIELD}"
+            raise InvalidField(message, field="--from-snapshot", remedy=remedy) from error
 
     def _warn_of_missing_secrets(self, given: Mapping[str, bytes]) -> None:
         needed = [*self.world.spec.secrets, *access_entries(self.world.spec)]
@@ -163,6 +214,7 @@ async def open_restore_job(
     genesis_hash: str | None,
     keys: Path | None = None,
     new_keys: bool = False,
+    from_snapshot: bool = False,
 ) -> AsyncIterator[RestoreJob]:
     """Open a world's backup bucket, plan its restore, and yield the job.
 
@@ -181,6 +233,7 @@ async def open_restore_job(
             documents=documents,
             credentials={} if _SESSION_TOKEN in credentials else credentials,  # they would expire in the nodes
             genesis_hash=genesis_hash,
+            from_snapshot=from_snapshot,
         )
 
 

@@ -8,8 +8,9 @@ from typing import Any
 
 from agentworld_cli.app import Answer
 from agentworld_cli.output import format_time, print_pairs
-from agentworld_cli.world_view import print_world
+from agentworld_cli.world_view import describe_backfill, print_world
 from agentworld_client import clock_skew
+from agentworld_client.disk_time import describe_time_left
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, Reconciliation
 from agentworld_client.util.text import listing
@@ -45,12 +46,15 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 ("revocations", _summarize_revocations(node_status)),
                 ("signing key", document["signing"]["active_key_id"] or "-"),
                 ("sync", _describe_sync(node_status)),
+                *_backfill(node_status, world),
                 ("mempool", document["mempool"]["actions"]),
                 *_throttled_players(node_status),
                 ("progress", document["consensus"]["message"]),
                 *_link_problems(node_status),
                 *_proposer_problems(node_status, world),
                 *_failing_rules(node_status, world),
+                # This node is usually a gateway, whose forecast would contradict that of the world's validators.
+                *([("disk", describe_time_left(node_status.storage_seconds_left))] if world is None else []),
                 ("clocks", _summarize_clocks(node_status)),
                 # The listed peers do not include gateways, because no node depends on them.
                 ("peers", f"{len(document['peers']['connected'])} connected, {document['peers']['expected']} listed"),
@@ -63,6 +67,14 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
 def describe_clocks(status: NodeStatus) -> list[str]:
     """Return a message with a remedy for each clock skew that a node reports."""
     return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
+
+
+def _backfill(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
+    if world is not None or not status.bucket_needed_blocks:
+        return []
+    progress = describe_backfill(status.bucket_needed_blocks, status.bucket_needed_ms)
+    damage = [("bucket", status.bucket_problem)] if status.bucket_damaged else []
+    return [("history", f"{progress}; the bucket is needed unless a peer has them"), *damage]
 
 
 def _throttled_players(status: NodeStatus) -> list[tuple[str, str]]:

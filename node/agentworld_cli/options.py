@@ -227,6 +227,14 @@ RestoreHeight = Annotated[
         help="Restore up to this block. Later blocks are permanently excluded from the restored world.",
     ),
 ]
+FromSnapshot = Annotated[
+    bool,
+    typer.Option(
+        "--from-snapshot",
+        help="Verify only the last snapshot and the blocks after it. The running world fetches its history from the"
+        " bucket in the background.",
+    ),
+]
 KeysDir = Annotated[
     Path | None,
     typer.Option(

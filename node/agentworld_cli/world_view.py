@@ -18,6 +18,7 @@ from rich.text import Text
 from agentworld_cli.formats import print_json
 from agentworld_cli.local_worlds import world_arguments
 from agentworld_cli.output import console, print_pairs, rows_text
+from agentworld_client.disk_time import WARNING_SECONDS, describe_time_left
 from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
@@ -180,6 +181,17 @@ def _module_remark(module: ModuleState) -> str:
     return RULES_FAILING if module.failure else ""
 
 
+def _print_disk(seconds_left: int | None) -> None:
+    text = describe_time_left(seconds_left)
+    if seconds_left is None:
+        console.print(f"disk {text}")
+    elif seconds_left < WARNING_SECONDS:
+        remedy = "expand the volume (and spec.storage.maxBlobBytes, if set), or enable spec.storage.pruneToBucket"
+        console.print(f"[yellow]disk[/] {text}; {remedy}")
+    else:
+        console.print(f"[green]disk[/] {text}")
+
+
 def print_world(state: WorldState) -> None:
     """Print the full status of a world: nodes, keys, revocations, backup, share links, problems and notes."""
     console.print(world_table(state))
@@ -195,10 +207,7 @@ def print_world(state: WorldState) -> None:
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations
         ]
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
-    if (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in state.storage.bucket_problem:
-        recovery_point_ms = state.storage.recovery_point_ms
-        suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
-        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}{suffix}")
+    _print_backup(state)
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
@@ -213,6 +222,22 @@ def print_world(state: WorldState) -> None:
         console.print(f"[yellow]note[/] {escape(note)}")
     if state.undeclared_modules:
         console.print(f"[yellow]note[/] {escape(describe_undeclared(state.undeclared_modules))}")
+
+
+def _print_backup(state: WorldState) -> None:
+    if (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in state.storage.bucket_problem:
+        recovery_point_ms = state.storage.recovery_point_ms
+        suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
+        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}{suffix}")
+    if blocks := state.storage.bucket_needed_blocks:
+        progress = describe_backfill(blocks, state.storage.bucket_needed_ms)
+        console.print(f"[yellow]history[/] the bucket is still needed: {progress}")
+
+
+def describe_backfill(blocks: int, time_ms: int) -> str:
+    """Describe how many old blocks are left to fetch, and the estimated time unless that is 0."""
+    estimate = f", about {format_duration(time_ms)}" if time_ms else ""
+    return f"{blocks} block{'' if blocks == 1 else 's'} left to fetch{estimate}"
 
 
 def _print_engines(state: WorldState) -> None:

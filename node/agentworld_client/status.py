@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from agentworld_client.clock_skew import ClockSkew, find_skews
+from agentworld_client.disk_time import shortest_time_left
 from agentworld_core.consensus.status import ProgressVerdict, world_verdict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import is_hash, is_key_id
@@ -85,6 +86,10 @@ def _items(value: object) -> list[Any]:
 
 def _number(value: object) -> int:
     return value if type(value) is int and 0 <= value < 2**53 else 0
+
+
+def _number_or_none(value: object) -> int | None:
+    return value if type(value) is int and 0 <= value < 2**53 else None
 
 
 def _offset(value: object) -> int | None:
@@ -441,6 +446,8 @@ class NodeStatus:
     storage_state: str = _json_field(_text, "storage.state")
     storage_used_percent: int = _json_field(_number, "storage.used_percent")
     """The usage of the disk that holds the data directory; 0 if unknown."""
+    storage_seconds_left: int | None = _json_field(_number_or_none, "storage.seconds_left")
+    """The time until the data directory is full at the recent rate, up to one year; None if unknown."""
     storage_checked: bool = _json_field(_flag, "storage.checked")
     """Whether the node has checked all the data that it should have since it started, and found it intact."""
     storage_missing: int = _json_field(_number, "storage.missing")
@@ -458,6 +465,10 @@ class NodeStatus:
     """The height up to which the bucket is complete."""
     bucket_late: str = _json_field(_sentence, "storage.bucket_late")
     """The reason why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
+    bucket_needed_blocks: int = _json_field(_number, "storage.bucket_needed_blocks")
+    """The number of old blocks that a storage node with a bucket has yet to fetch. Pruned blocks do not count."""
+    bucket_needed_ms: int = _json_field(_number, "storage.bucket_needed_ms")
+    """The estimated time until it has them; 0 if unknown, or while it makes no progress."""
     recovery_point_ms: int = _json_field(_number, "storage.recovery_point_ms")
     """The longest time that a block waits for its upload; 0 if the node has no bucket, or runs 0.3.0 or earlier."""
     bucket_other_worlds: tuple[str, ...] | None = _json_field(_hashes_or_none, "storage.bucket_other_worlds")
@@ -545,6 +556,9 @@ class StorageSummary:
     key backup, except where the user keeps the keys elsewhere. ``bucket_problem`` says why it does not count, or why
     new blocks do not reach it. ``bucket_height`` is the height up to which it is complete. ``recovery_point_ms`` is the
     longest one that a node applies, or 0 if none reports it.
+
+    After a restore from a snapshot, no running node has the oldest ``bucket_needed_blocks``. ``bucket_needed_ms`` is
+    the estimated time until one has them, or 0 if unknown.
     """
 
     holders: int = 0
@@ -556,6 +570,10 @@ class StorageSummary:
     bucket_complete_ms: int = 0
     bucket_height: int = 0
     recovery_point_ms: int = 0
+    seconds_left: int | None = None
+    """The time until the first validator is full, rounded down; None if unknown."""
+    bucket_needed_blocks: int = 0
+    bucket_needed_ms: int = 0
 
 
 BACKUP_DAMAGED = "the backup is damaged"
@@ -590,7 +608,11 @@ def storage_of(
     copies = len(holders)
     if bucket_complete and not lacks_keys:
         copies += 1
+    storage_nodes = [status for status in statuses.values() if "storage" in status.roles]
+    fullest = min(storage_nodes, key=lambda status: status.bucket_needed_blocks, default=NodeStatus())
     return StorageSummary(
+        bucket_needed_blocks=fullest.bucket_needed_blocks,
+        bucket_needed_ms=fullest.bucket_needed_ms,
         holders=copies,
         wanted=min(WANTED_HOLDERS, len(members)),
         missing=sum(status.storage_missing for status in statuses.values()),
@@ -608,6 +630,7 @@ def storage_of(
         ),
         bucket_height=max((status.bucket_height for status in statuses.values()), default=0),
         recovery_point_ms=max((status.recovery_point_ms for status in statuses.values()), default=0),
+        seconds_left=shortest_time_left([item.storage_seconds_left if item else None for item in members.values()]),
     )
 
 

@@ -446,6 +446,8 @@ def _describe_lost_blocks(observed: ObservedWorld) -> str:
                 f"Alternatively, resume from block {best_height} and lose everything that was committed after it:"
                 f" {instructions}"
             )
+    if bucket_problems := [status.bucket_problem for status in observed.statuses.values() if status.bucket_problem]:
+        steps.insert(0, f"The bucket may have the blocks, but reports a problem: {bucket_problems[0]}")
     return f"{affected} {message}. {'. '.join(steps)}"
 
 

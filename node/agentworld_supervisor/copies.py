@@ -1,4 +1,4 @@
-"""Separate a copied world directory from its original, before the copy runs for the first time."""
+"""Separate a copied world directory from its original, before the copy runs for the first time or is reset."""
 
 from __future__ import annotations
 
@@ -6,13 +6,18 @@ import logging
 import os
 import re
 import shutil
+from contextlib import closing
 from pathlib import Path
 
-from agentworld_client.projects import is_copy, is_running
+from agentworld_client.bucket.owners import Standing
+from agentworld_client.projects import INSTANCE_FILE, is_copy, is_running, read_json_object
 from agentworld_client.util.files import sync_directory, sync_file
 from agentworld_client.util.os_errors import system_refused
 from agentworld_client.util.own_files import list_own
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_node.ledger.blocks import BACKUP_STANDING
+from agentworld_node.ledger.data_dir import read_world
 from agentworld_supervisor import layout
 from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.world_dir import WorldDir
@@ -34,6 +39,38 @@ def separate_files(world_dir: WorldDir) -> None:
     for path in list(folder.rglob("*")):
         if re.fullmatch(layout.WORLD_FILES, path.relative_to(folder).as_posix()):
             break_hard_link(path, folder)
+
+
+def protect_original_backup(world_dir: WorldDir) -> None:
+    """Before the reset of a copy, keep the next world in its directory out of the original's backup location.
+
+    A second world there would overwrite nothing, but every restore without a genesis hash would fail.
+    """
+    folder = world_dir.folder
+    if not world_dir.genesis_file.exists():
+        return
+    if not is_unclaimed_copy(folder):
+        instance = read_json_object(folder / INSTANCE_FILE)
+        standings = map(_read_standing, layout.data_dirs(folder))
+        if not instance.get("is_restored") or f"{instance['id']} {Standing.OWNER.value}" in standings:
+            return
+    try:
+        resources = [parse_manifest(manifest) for manifest in world_dir.manifests()]
+    except AgentWorldError as error:
+        log.info("the bucket of this copy is unknown: %s", error)
+        return
+    for world in resources:
+        if isinstance(world, World) and world.spec.storage.object_store is not None:
+            world_dir.save_original_bucket(world.spec.storage.object_store)
+
+
+def _read_standing(data_dir: Path) -> object:
+    try:
+        with closing(read_world(data_dir)) as world:
+            return world.fact(BACKUP_STANDING)
+    except AgentWorldError as error:
+        log.info("failed to read whether %s has taken over the backup: %s", data_dir, error)
+        return None
 
 
 def separate_node_data(data_dir: Path) -> None:

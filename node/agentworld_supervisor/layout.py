@@ -17,6 +17,8 @@ KEY_FILE = r"g[0-9]+\.pem"
 REVOCATION_FILE = rf"{KEY_ID_PATTERN}\.cbor"
 DRAFT_FILE = rf"(genesis|(directory-[0-9]+|revocation-{KEY_ID_PATTERN})(-[0-9a-f]{{8}})?)\.cbor"
 BUILD_FILE = rf"{HASH_PATTERN}\.build"
+RESTORE_SECRET = "agentworld-restore"  # noqa: S105 - a name
+"""The Secret with which the nodes read the bucket of a restore."""
 
 
 def written(names: str) -> str:
@@ -55,6 +57,7 @@ WORLD_FILES = "|".join(
         f"nodes/{ID_PATTERN}/" + written(r"config\.json|internal\.json|identity\.pem|pid|log|log\.1"),
         f"nodes/{ID_PATTERN}/keys/" + written(f"{KEY_FILE}|active"),
         f"nodes/{ID_PATTERN}/data/({DATA_FILES})",
+        "secrets/" + written(f"{RESTORE_SECRET}_(accessKeyId|secretAccessKey)"),
         "revocations/" + written(REVOCATION_FILE),
         "unsigned/" + written(DRAFT_FILE),
     ]

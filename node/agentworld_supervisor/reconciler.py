@@ -181,6 +181,8 @@ class WorldReconciler:
         reached = self._update_reached_height(topology.world, observation.statuses.values(), membership.directory)
         observed = self._assemble(observation, membership, missing_secrets=missing_secrets, reached=reached)
         faults = self._foreign_node_faults()
+        if any(_has_history(status, up_to=reached) for status in observation.statuses.values()):
+            self._world_dir.forget_restore_source()
 
         # 5. Write the configurations and the key backup, and start, stop and restart the processes.
         has_process_changes = await self._reconcile_processes(observed)
@@ -410,11 +412,17 @@ class WorldReconciler:
         if topology.world.spec.backup.recipients or self._world_dir.sealed_keys().name:
             self._update_key_backup(topology)
         to_run = [node for node in staying if not observed.is_suspended(node)]
-        in_sync = [status.node_id for status in self._poller.reachable() if status.in_sync]
+        # A full node is never in sync, and it needs a restart to get a higher spec.storage.maxBlobBytes.
+        settled = [item.node_id for item in self._poller.reachable() if item.in_sync or item.storage_state == "full"]
         postponed = [node.node_id for node in to_run if observed.restart_blocker(node)]
         return await self._fleet.run(
-            to_run, may_restart=all(node.node_id in in_sync for node in to_run), postponed=postponed
+            to_run, may_restart=all(node.node_id in settled for node in to_run), postponed=postponed
         )
+
+
+def _has_history(status: NodeStatus, *, up_to: int) -> bool:
+    is_fetching = status.regaining or status.storage_missing or status.head.height < up_to
+    return "storage" in status.roles and not is_fetching
 
 
 def has_left(node: NodePlan, observed: ObservedLocalWorld) -> bool:

@@ -2,6 +2,9 @@
 
 The bucket is untrusted, so all blocks are verified from the genesis on, like those of any other source. A local restore
 also executes them. On Kubernetes, the nodes fetch and execute the blocks themselves once the manifests are applied.
+
+A restore from a snapshot verifies only the last snapshot and the blocks after it, and imports nothing. Local nodes then
+fetch the blocks as those on Kubernetes do.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from agentworld_client import keys as key_files
-from agentworld_client.audit.verifier import VerificationReport
+from agentworld_client.audit.checkpoint import chain_before
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_client.util.own_files import list_own
@@ -27,6 +31,7 @@ from agentworld_control.restore.restore_point import (
 )
 from agentworld_core.ids import ID_PATTERN
 from agentworld_core.manifests.crd_rules import crd_violations
+from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.membership.addresses import is_loopback
@@ -35,6 +40,7 @@ from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
 from agentworld_supervisor.atomic_dir import create_dir_atomically
 from agentworld_supervisor.desired import DesiredState, merge_manifests
+from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.manifests import Complaint, ManifestSet, RefusedManifests, parse_documents, to_documents
 from agentworld_supervisor.resumable_verification import verify_resumably
 from agentworld_supervisor.world_dir import WorldDir
@@ -138,33 +144,73 @@ async def restore_world(
 
     ``agentworld up`` can then resume the world. On any error, ``folder`` is not created.
     """
-    declared, _ = merge_manifests(None, manifest_set.manifests, has_genesis=True, signing_keys={})
-    topology, point = plan.topology, plan.point
     with create_dir_atomically(folder, keep=_REPLAY_DIR) as temporary:
         world_dir = WorldDir(temporary)
-        world_dir.import_key_backup(plan.keys)
-        world_dir.save_genesis(plan.genesis)
-        world_dir.save_signed(SignedDocuments(revocations={item.key_id: item for item in point.revocations}))
-        world_dir.save_reached(point.height)
-        world_dir.save_secrets(secrets, declared.world.spec.node_entries)
-        world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
-        if topology.party:
-            world_dir.save_last_directory(point.directory)
-        if plan.rekey is not None:
-            world_dir.save_rekey_draft(plan.rekey)
+        _write_plan(world_dir, plan, manifest_set=manifest_set, secrets=secrets)
         # Import the blocks into one node only. The other nodes sync from it.
-        nodes = topology.staying
+        nodes = plan.topology.staying
         import_node = next((node for node in nodes if "storage" in node.roles), nodes[0])
         return await import_world(
             source,
             world_dir.node_folder(import_node.node_id) / "data",
             work_dir=temporary / _REPLAY_DIR,
             origin="the bucket",
-            up_to=point.height,
+            up_to=plan.point.height,
             trusted_genesis=trusted_genesis,
             sandbox=sandbox,
             progress=progress,
         )
+
+
+async def restore_from_snapshot(
+    source: BucketSource,
+    plan: RestorePlan,
+    folder: Path,
+    *,
+    manifest_set: ManifestSet,
+    secrets: Mapping[str, bytes],
+    location: ObjectStoreSpec,
+    credentials: Mapping[str, bytes],
+    progress: Callable[[int, int], None],
+) -> VerificationReport:
+    """Create a world directory without blocks, whose nodes fetch them from ``location`` with these ``credentials``."""
+    plan.check_storage_role()
+    location = dataclasses.replace(location, secret_ref=SecretName(name=RESTORE_SECRET) if credentials else None)
+    secrets = {**secrets, **{entry.file_name: credentials[entry.key] for entry in location.secrets}}
+    with create_dir_atomically(folder) as temporary:
+        report = await _verify_from_snapshot(source, plan, progress=progress)
+        world_dir = WorldDir(temporary)
+        _write_plan(world_dir, plan, manifest_set=manifest_set, secrets=secrets)
+        world_dir.save_restore_source(RestoreSpec(from_=location, height=plan.point.height))
+    return report
+
+
+def _write_plan(
+    world_dir: WorldDir, plan: RestorePlan, *, manifest_set: ManifestSet, secrets: Mapping[str, bytes]
+) -> None:
+    declared, _ = merge_manifests(None, manifest_set.manifests, has_genesis=True, signing_keys={})
+    world_dir.import_key_backup(plan.keys)
+    world_dir.save_genesis(plan.genesis)
+    world_dir.save_signed(SignedDocuments(revocations={item.key_id: item for item in plan.point.revocations}))
+    world_dir.save_reached(plan.point.height)
+    world_dir.save_secrets(secrets, declared.world.spec.node_entries)
+    world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
+    if plan.topology.party:
+        world_dir.save_last_directory(plan.point.directory)
+    if plan.rekey is not None:
+        world_dir.save_rekey_draft(plan.rekey)
+
+
+async def _verify_from_snapshot(
+    source: BucketSource, plan: RestorePlan, *, progress: Callable[[int, int], None]
+) -> VerificationReport:
+    """Verify the last snapshot and the later blocks without executing them, so that the nodes will be able to start."""
+    verifier = Verifier(plan.genesis, trusted_genesis=source.genesis_hash)
+    chain = await chain_before(source, plan.genesis, plan.point.height)
+    if chain.height:
+        verifier.resume(chain, actions=0, certificate=(await source.block(chain.height)).certificate)
+    report = await verifier.verify(source, up_to=plan.point.height, progress=progress)
+    return dataclasses.replace(report, from_height=max(1, chain.height), stored_blocks=0)
 
 
 async def build_restore_manifests(
@@ -175,6 +221,7 @@ async def build_restore_manifests(
     location: ObjectStoreSpec,
     trusted_genesis: str | None,
     progress: Callable[[int, int], None],
+    from_snapshot: bool = False,
 ) -> list[dict[str, Any]]:
     """Verify the bucket's blocks without executing them, and return the manifests that restore the world on Kubernetes.
 
@@ -191,7 +238,10 @@ async def build_restore_manifests(
     blocks = locate_blocks(location, plan.topology.world.spec.storage.object_store)
     is_own = blocks == declared.world.spec.storage.object_store
     handoff = plan.build_handoff(None if is_own else RestoreSpec(from_=blocks, height=height))
-    await verify_resumably(source, up_to=height, trusted_genesis=trusted_genesis, progress=progress)
+    if from_snapshot:
+        await _verify_from_snapshot(source, plan, progress=progress)
+    else:
+        await verify_resumably(source, up_to=height, trusted_genesis=trusted_genesis, progress=progress)
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
     manifests = sorted(declared.manifests(), key=lambda item: item["kind"] == "World")
     return [handoff.manifest(declared.world.name), *identity_secrets(declared.validators, plan.keys), *manifests]

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from agentworld_client.startup import Startup
-from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
+from agentworld_client.status import SYNCING, NodeStatus, progress_of
 from agentworld_client.util.clock import format_utc
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
@@ -26,6 +26,7 @@ from agentworld_supervisor.processes import NodeProcess
 from agentworld_supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
 from agentworld_supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_supervisor.status_poller import StatusPoller
+from agentworld_supervisor.world_dir import ORIGINAL_BUCKET_FILE, WorldDir
 
 # The node phases in which a world can count as settled.
 _STEADY_PHASES = ("Voting", "Serving", "Suspended", "Stopped")
@@ -100,7 +101,7 @@ def build_status(
         nodes=nodes,
         keys=keys,
         revocations=revocations,
-        notes=(*state.notes, *_wait_notes(observed), *restart_notes, *_backup_notes(storage)),
+        notes=(*state.notes, *_wait_notes(observed), *restart_notes, *_backup_notes(observed)),
         settled=_is_settled(result, nodes, revocations) and not state.problems and not restart_notes,
         stalled=progress is not None and progress.stalled,
         progress="" if progress is None else progress.message,
@@ -293,10 +294,16 @@ def _restart_notes(observed: ObservedLocalWorld, fleet: Fleet) -> Iterator[str]:
             yield f"{reasons.ROLLOUT_PENDING}: the restart of {node.name} is postponed: {blocker}"
 
 
-def _backup_notes(storage: StorageSummary) -> Iterator[str]:
+def _backup_notes(observed: ObservedLocalWorld) -> Iterator[str]:
     """Yield a note if the bucket backup has a problem. It is only a note, because it blocks no change to the world."""
-    if storage.bucket_problem:
-        yield f"{reasons.NOT_BACKED_UP}: {storage.bucket_problem}"
+    if problem := observed.storage.bucket_problem:
+        yield f"{reasons.NOT_BACKED_UP}: {problem}"
+    if WorldDir(observed.folder).is_original_bucket(observed.topology.world.spec.storage.object_store):
+        yield (
+            f"{reasons.NOT_BACKED_UP}: this directory held a copy of another world, whose backup is at the same"
+            " location; set another spec.storage.objectStore.prefix. To share the location anyway, move"
+            f" {ORIGINAL_BUCKET_FILE} out of the world directory"
+        )
 
 
 def _wait_text(wait: Wait) -> str:

@@ -10,6 +10,7 @@ import asyncio
 import re
 import shlex
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
@@ -36,6 +37,9 @@ PROBLEM_TIMEOUT_SECONDS = 30.0
 MAX_LOADING_RESTARTS = 2
 """A node that has crashed more often may never finish loading, so its progress no longer extends a deadline."""
 
+SNAPSHOT_TIMEOUT_SECONDS = 900.0
+"""How long a node may download a snapshot from the bucket. Its height does not change meanwhile."""
+
 POLL_SECONDS = 0.2
 
 
@@ -52,6 +56,7 @@ class _LoadingProgress:
         self._on_progress = on_progress
         self._shown: dict[str, str] = {}
         self._restored_heights: dict[str, int] = {}
+        self._snapshot_deadline = time.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
 
     def advances(self, state: WorldState) -> bool:
         """Return whether any node has made progress since the last call, and pass new progress to the callback."""
@@ -64,7 +69,11 @@ class _LoadingProgress:
             elif node.regaining and node.height > self._restored_heights.get(node.node_id, 0):
                 has_advanced = True
                 self._restored_heights[node.node_id] = node.height
-                self._show(node.node_id, "restoring blocks from the bucket")
+                passed = f", past height {node.height - node.height % 1000}" if node.height >= 1000 else ""
+                self._show(node.node_id, f"restoring blocks from the bucket{passed}")
+            elif node.regaining and node.height == 0 and time.monotonic() < self._snapshot_deadline:
+                has_advanced = True
+                self._show(node.node_id, node.message)
         return has_advanced
 
     def _show(self, node_id: str, description: str) -> None:

@@ -14,6 +14,7 @@
     gateway.json                  the port for clients
     settings.json                 the settings that all nodes reload while they run
     instance.json                 the ID that tells this directory from its copies
+    original-bucket.json          after the reset of a copy: the backup location of its original
     time.json                     whether the world is paused, and its speed
     share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
     secrets/                      the entries of the Secrets that the World refers to, readable only by the owner
@@ -59,6 +60,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.ids import ID_PATTERN, peer_id_of
 from agentworld_core.manifests.delivery_spec import SecretEntry
+from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
@@ -84,6 +86,7 @@ log = logging.getLogger(__name__)
 UNSIGNED_DIR = "unsigned"
 DEPLOYMENTS_DIR = "deployments"
 _GATEWAY_FILE = "gateway.json"
+ORIGINAL_BUCKET_FILE = "original-bucket.json"
 EDITABLE_MANIFESTS, ORIGIN_DIR = "world.yaml", "origin"
 
 _T = TypeVar("_T")
@@ -143,7 +146,7 @@ class WorldDir:
             path.rename(trash_dir / path.name)
         self._empty_trash()
         self._signer_cache.clear()
-        preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, "lock")
+        preserved = ("world.json", EDITABLE_MANIFESTS, ORIGIN_DIR, ORIGINAL_BUCKET_FILE, "lock")
         left = [path for path in sorted(self.folder.iterdir()) if path.name not in preserved]
         own_dirs = list_own(self.folder, layout.TOP_LEVEL_NAMES)
         left = [entry for path in left for entry in (list_own(path, "(?s).*") if path in own_dirs else [path])]
@@ -524,9 +527,11 @@ class WorldDir:
     def save_settings(self, settings: NodeSettings) -> None:
         """Write the settings that all nodes reload while they run, with the local paths filled in.
 
-        Three entries of the file do not come from the manifests and are preserved: the highest known block height, the
-        encrypted key backup, and the membership directory that gives a restored world new validator keys.
+        Some entries of the file do not come from the manifests and are preserved: the highest known block height, the
+        encrypted key backup, and the bucket and the new validator keys of a restore.
         """
+        if self.is_original_bucket(settings.storage.object_store):
+            settings = dataclasses.replace(settings, storage=dataclasses.replace(settings.storage, object_store=None))
         lease, secrets_folder = str(self.folder / "reconcile.json"), str(self.secrets_folder)
         stored = self._settings()
         merged = dataclasses.replace(
@@ -536,8 +541,32 @@ class WorldDir:
             reached=stored.reached,
             sealed=stored.sealed,
             renewal=stored.renewal,
+            restored=stored.restored,
         )
         self._write_json(self.settings_file, merged.to_dict())
+
+    def save_original_bucket(self, store: ObjectStoreSpec) -> None:
+        """Record a backup location that no later world in this directory may use."""
+        self._write_json(self.folder / ORIGINAL_BUCKET_FILE, _location_of(store))
+
+    def is_original_bucket(self, store: ObjectStoreSpec | None) -> bool:
+        """Return whether ``save_original_bucket`` has recorded this location."""
+        return store is not None and self.read(self.folder / ORIGINAL_BUCKET_FILE, json.loads) == _location_of(store)
+
+    def restore_source(self) -> RestoreSpec | None:
+        """Return the bucket of a restore for as long as no node has fetched the history, and otherwise None."""
+        return self._settings().restored
+
+    def save_restore_source(self, source: RestoreSpec) -> None:
+        """Store the bucket from which the nodes fetch the history, whichever bucket the manifests name later."""
+        self._write_json(self.settings_file, dataclasses.replace(self._settings(), restored=source).to_dict())
+
+    def forget_restore_source(self) -> None:
+        """Remove the bucket of a restore and its credentials, if there is one."""
+        settings = self._settings()
+        if settings.restored is not None and settings.restored.from_ is not None:
+            _delete_secrets(self.secrets_folder, (entry.file_name for entry in settings.restored.from_.secrets))
+            self._write_json(self.settings_file, dataclasses.replace(settings, restored=None).to_dict())
 
     def reached(self) -> int:
         """Return the stored block height that the world is known to have reached, or 0 before its first block."""
@@ -712,6 +741,10 @@ def _is_expected(path: Path) -> bool:
     """Return whether an entry may be in a world directory before its manifests are stored."""
     is_own = path.name in (_TRASH_DIR, "lock") or re.fullmatch(layout.TOP_LEVEL_NAMES, path.name) is not None
     return is_own or is_system_file(path)
+
+
+def _location_of(store: ObjectStoreSpec) -> list[str]:
+    return [dataclasses.replace(store, path_style=True).url, store.bucket, store.prefix.strip("/")]
 
 
 def _has_been_used(data_dir: Path) -> bool:

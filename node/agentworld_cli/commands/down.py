@@ -12,6 +12,7 @@ from agentworld_cli.options import Data, RunningWorld
 from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_supervisor.processes import last_lines
 from agentworld_supervisor.waiting import stop_world
+from agentworld_supervisor.world_dir import WorldDir
 
 _MAX_LOG_BYTES = 64 * 1024
 
@@ -37,9 +38,10 @@ async def down(
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
     if bucket_problem := _incomplete_backup_warning(log_sizes):
         message = f"{message}\nkeep the data directory if you need its blocks: {bucket_problem}"
-    return Answer(
-        {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}, lambda: print_line(message)
-    )
+    if needs_bucket := WorldDir(world_dir).restore_source() is not None:
+        message = f"{message}\nkeep the bucket of the restore: the data directory does not have the whole history yet"
+    result = {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}
+    return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message))
 
 
 def _incomplete_backup_warning(log_sizes: Mapping[Path, int]) -> str:

@@ -15,6 +15,7 @@ from agentworld_cli.local_worlds import default_base_dir, world_arguments
 from agentworld_cli.options import (
     Bucket,
     Data,
+    FromSnapshot,
     GenesisHash,
     Identity,
     KeysDir,
@@ -32,6 +33,7 @@ async def restore(
     bucket: Bucket = None,
     filename: RestoreFiles = None,
     identity: Identity = None,
+    from_snapshot: FromSnapshot = False,
     keys: KeysDir = None,
     new_keys: NewKeys = False,
     height: RestoreHeight = None,
@@ -47,16 +49,17 @@ async def restore(
     data: Data = None,
     genesis_hash: GenesisHash = None,
 ) -> Answer:
-    """Restore a world from its bucket, verifying and replaying every block from the genesis.
+    """Restore a world from its bucket.
 
     `agentworld up` then resumes the world at the last block in the bucket. The command fails beforehand if the world
     could not commit blocks or be governed. Beside a running original, the restored world stays a separate copy without
     a backup.
 
-    If the command is interrupted, run it again to resume.
+    Without --from-snapshot, every block is verified and replayed, and the directory has the whole history. If the
+    command is interrupted, run it again to resume.
 
     Examples:
-        agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
+        agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key --from-snapshot
     """
     async with open_restore_job(
         bucket,
@@ -67,6 +70,7 @@ async def restore(
         genesis_hash=genesis_hash,
         keys=keys,
         new_keys=new_keys,
+        from_snapshot=from_snapshot,
     ) as restore_job:
         if manifests:
             resources = await restore_job.manifests()
@@ -74,6 +78,11 @@ async def restore(
         world_dir = data or default_base_dir() / restore_job.world.name
         report = await restore_job.into(world_dir)
     notes = []
+    if from_snapshot:
+        notes.append(
+            f"verified from block {report.from_height} on. The nodes fetch all blocks from the bucket, so keep it for"
+            " as long as `agentworld status` says that it is needed"
+        )
     if restore_job.world.spec.restore and (store_spec := restore_job.world.spec.storage.object_store):
         notes.append(
             f"new blocks are stored under the bucket prefix {store_spec.prefix}; set this prefix in your manifest too"

@@ -37,6 +37,7 @@ from agentworld_cli.kubectl.status import build_world_state, conditions_of, is_p
 from agentworld_cli.node_status import fetch_status_answer
 from agentworld_cli.options import (
     Bucket,
+    FromSnapshot,
     GenesisHash,
     Identity,
     KeysDir,
@@ -466,6 +467,7 @@ async def restore(
     bucket: Bucket = None,
     filename: RestoreFiles = None,
     identity: Identity = None,
+    from_snapshot: FromSnapshot = False,
     keys: KeysDir = None,
     new_keys: NewKeys = False,
     height: RestoreHeight = None,
@@ -476,11 +478,11 @@ async def restore(
 ) -> Answer:
     """Restore a World from its bucket alone, in a namespace that has none of its resources.
 
-    All blocks are verified first, and the command fails if the World could not commit blocks or be governed. Beside a
-    running original, the restored World stays a separate copy without a backup.
+    Without --from-snapshot, all blocks are verified first. The command fails if the World could not commit blocks or be
+    governed. Beside a running original, the restored World stays a separate copy without a backup.
 
     Examples:
-        kubectl agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key
+        kubectl agentworld restore s3://backups/worlds/aurora -f credentials.yaml --identity age.key --from-snapshot
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     # Query the cluster first, so that an access error appears before the slow verification.
@@ -494,6 +496,7 @@ async def restore(
         genesis_hash=genesis_hash,
         keys=keys,
         new_keys=new_keys,
+        from_snapshot=from_snapshot,
     ) as restore_job:
         manifests = await restore_job.manifests()
     name = next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
@@ -509,6 +512,8 @@ async def restore(
     watch_command = kubectl.format_command(f"get aw {name} --watch")
     advice = missing_operator_warning(kubectl) or f"`{watch_command}` shows when it is ready"
     message = f"{name} is being restored from its bucket; {advice}"
+    if from_snapshot:
+        message += "\nkeep the bucket until the World is ready and no longer reports status.storage.bucketNeededBlocks"
     return Answer({"world": name, "applied": applied.splitlines()}, lambda: print_line(message))
 
 

@@ -272,6 +272,9 @@ class Storage:
     missing: Number = None
     #: Validators with the role storage that do not have a complete copy yet, or do not respond.
     pending_nodes: NodeNames = ()
+    #: Approximate time until the first validator fills its volume or reaches maxBlobBytes at the recent rate, up to
+    #: one year. Absent while it is unknown.
+    seconds_left: Number = None
     #: Whether the bucket in spec.storage.objectStore holds the complete ledger, except for the blocks within the
     #: recovery point. The bucket counts toward holders only if it also has a key backup, or if you supplied all keys
     #: yourself.
@@ -284,6 +287,11 @@ class Storage:
     #: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks, it is updated
     #: once an hour.
     bucket_time: Time = ""
+    #: Number of old blocks that no running node has fetched yet after a restore. While this is set, keep the bucket
+    #: from which the World was restored.
+    bucket_needed_blocks: Number = None
+    #: Estimated time until a node has these blocks, such as 2h5m. Not set while the nodes make no progress.
+    bucket_needed_for: Annotated[str, text(32)] = ""
     #: Recovery point that the running nodes apply, such as 30s. See spec.backup.recoveryPoint.
     recovery_point: Annotated[str, text(32)] = ""
 

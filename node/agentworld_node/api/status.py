@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-import shutil
 import time
 from importlib import metadata
+from pathlib import Path
 from typing import Any
 
 from agentworld_client.status import (
@@ -34,6 +34,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
 from agentworld_node.node import Node
+from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
 
@@ -61,8 +62,10 @@ class StatusReporter:
         reason, snapshot = node.not_ready(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
-        # A problem with the bucket that the world was restored from matters only while data is still missing.
-        restore_problem = node.restore_bucket.problem if missing or sync.lost_blocks else ""
+        damage = node.backup_damage()
+        # A problem with the bucket that the world was restored from matters only while missing data does not arrive.
+        is_waiting = (missing or sync.lost_blocks) and not node.history.time_left_ms
+        restore_problem = node.restore_bucket.problem if is_waiting else ""
         return NodeStatus(
             world_id=chain.world_id,
             node_id=node.config.node_id,
@@ -113,11 +116,14 @@ class StatusReporter:
             members=_members(node),
             storage_state=_storage_state(node),
             storage_used_percent=int(100 * used_ratio(node)),
+            storage_seconds_left=node.disk.seconds_left,
             storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
-            bucket_complete=node.bucket.is_complete,
-            bucket_problem=". Also, ".join(filter(None, [bucket_error, node.bucket.damage])) or restore_problem,
-            bucket_damaged=bool(node.bucket.damage),
+            bucket_complete=node.bucket.is_complete and not damage,
+            bucket_problem=". Also, ".join(filter(None, [bucket_error, damage or restore_problem])),
+            bucket_damaged=bool(damage),
+            bucket_needed_blocks=node.history.blocks_left,
+            bucket_needed_ms=node.history.time_left_ms,
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
@@ -189,11 +195,8 @@ def used_ratio(node: Node) -> float:
 
     As in ``df``, space that is reserved for other users counts as neither used nor free.
     """
-    try:
-        disk = shutil.disk_usage(node.config.data_folder)
-    except OSError:
-        return 0.0
-    return disk.used / max(disk.used + disk.free, 1)
+    volume = LOCAL_FILES.volume(Path(node.config.data_folder))
+    return 0.0 if volume is None else (volume.size - volume.free) / volume.size
 
 
 def _members(node: Node) -> tuple[MemberSeen, ...]:
@@ -325,9 +328,10 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))
     gauge("agentworld_storage_full", lambda: int(ledger.full))
     gauge("agentworld_storage_locked", lambda: int(_storage_state(node) == "locked"))
+    gauge("agentworld_storage_remaining_seconds", lambda: node.disk.seconds_left)
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
-    gauge("agentworld_bucket_damaged", lambda: int(bool(node.bucket.damage)))
+    gauge("agentworld_bucket_damaged", lambda: int(bool(node.backup_damage())))
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
     gauge("agentworld_bucket_lag_seconds", lambda: node.bucket.lag_seconds)
     gauge("agentworld_bucket_recovery_point_seconds", lambda: _recovery_point_ms(node) / 1000)

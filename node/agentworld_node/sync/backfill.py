@@ -6,12 +6,16 @@ an *old block* is a block below the ledger's first height.
 The backfill fetches old blocks in descending order, as far back as the node's retention policy requires. Each block is
 verified against the parent hash in its successor, so it does not have to be executed. Old blocks that a client requests
 are fetched from peers or the bucket, verified by their commit certificates, and not stored.
+
+A ledger has no gaps, so the backfill waits at a block that is damaged in the bucket and that no peer has. Such damage
+does not count as a failure of the bucket, which would suspend the reads of all other blocks.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
@@ -19,7 +23,11 @@ from functools import partial
 from itertools import accumulate
 from typing import Any, TypeVar
 
+from agentworld_client.bucket.layout import page_name
+from agentworld_client.bucket.source import BucketSource
 from agentworld_client.json_format import lazy_events_document
+from agentworld_client.status import BACKUP_DAMAGED
+from agentworld_core.backoff import Backoff
 from agentworld_core.blob_protocol import (
     MAX_BLOB_BYTES,
     MAX_BLOB_REQUEST_BYTES,
@@ -35,6 +43,7 @@ from agentworld_core.errors import (
     Busy,
     HashMismatch,
     MalformedEncoding,
+    NotAvailable,
     NotFound,
     StateMismatch,
 )
@@ -53,7 +62,7 @@ from agentworld_core.messages import (
 )
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.uploader import BucketUploader
-from agentworld_node.ledger.blocks import decode_receipts
+from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.storage.errors import BucketUnavailable
@@ -67,12 +76,17 @@ T = TypeVar("T")
 
 GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
+MAX_RETRY_SECONDS = 60.0
 # The limit on client requests that are proxied concurrently. Each may hold a blob of up to 64 MiB in memory.
 MAX_CONCURRENT_CLIENT_REQUESTS = 8
 # The backfill holds at most this many responses in memory, until it reaches the block that links them to the ledger.
 MAX_RESPONSES_PER_BATCH = 8
 # The limit on the events that one call of ``journals`` holds in memory, unless the first block alone has more.
 MAX_JOURNAL_BYTES = 16 * 1024 * 1024
+
+
+class _BucketDamaged(NotFound):
+    """The bucket works, but an object of an old block is missing or damaged."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -93,6 +107,9 @@ class HistoryFetcher:
     retry_seconds: float = RETRY_SECONDS
 
     def __post_init__(self) -> None:
+        self.damage = ""
+        """A message that names the object in the bucket at which the backfill waits, or an empty string."""
+        self._seconds_per_block = 0.0  # since the last failure
         self._batch_size = BLOCKS_PER_REQUEST
         # Whether the last snapshot interval of blocks is on disk, or the backfill can get no further for now.
         self._has_recent_blocks = False
@@ -113,6 +130,21 @@ class HistoryFetcher:
         if self._has_recent_blocks or self.ledger.first_height == 1:
             return None
         return f"fetching the blocks before height {self.ledger.first_height}"
+
+    @property
+    def blocks_left(self) -> int:
+        """The number of old blocks that a storage node with a bucket has yet to fetch, and 0 on other nodes."""
+        if self.bucket is None or not self.bucket.is_configured:
+            return 0
+        if self.ledger.height == 0:
+            return self.bucket.settings.content.reached
+        pruned_height = self.pruned.height if self.pruned is not None and self.lowest_needed() > 1 else 0
+        return max(0, self.ledger.first_height - 1 - pruned_height)
+
+    @property
+    def time_left_ms(self) -> int:
+        """The estimated time for ``blocks_left``, rounded up to minutes, or 0 while the backfill makes no progress."""
+        return 60_000 * math.ceil(self.blocks_left * self._seconds_per_block / 60)
 
     # Requests on behalf of clients
 
@@ -260,16 +292,41 @@ class HistoryFetcher:
         async def parse_response(_peer_id: str, response: bytes) -> tuple[BlockBundle, ...]:
             return await asyncio.to_thread(self._decode_blocks, response, start, count)
 
+        async def read_blocks(source: BucketSource) -> tuple[BlockBundle, ...]:
+            if bundles := await source.blocks(start, limit=count):
+                return await asyncio.to_thread(self._verify_blocks, bundles, start, count)
+            if (tip := await source.tip()) is not None and start <= tip.height:
+                name, remedy = page_name(source.genesis_hash, start), "restore the object from a copy of the bucket"
+                raise NotFound(f"does not list block {start}", field=name, remedy=remedy)
+            return ()
+
         request = encode(GetBlocks(self.ledger.genesis.world_id, start, count))
         try:
             return await self.content.requester.request(GET_BLOCKS, request, parse_response)
-        except AgentWorldError:
-            if self.bucket is None:
+        except AgentWorldError as error:
+            if bundles := await self._read_bucket(read_blocks):
+                return bundles
+            if isinstance(error, NotFound):
+                error.remedy = error.remedy or "after a restore, wait until the nodes have fetched the history"
+            raise
+
+    async def _read_bucket(self, read: Callable[[BucketSource], Awaitable[T]]) -> T | None:
+        """Return the result of ``read``, or None if no bucket answers. Raises _BucketDamaged."""
+        errors = list[AgentWorldError]()
+
+        async def attempt(source: BucketSource) -> T | None:
+            try:
+                return await read(source)
+            except NotAvailable:
                 raise
-            bundles = await self.bucket.request(lambda source: source.blocks(start, limit=count))
-            if not bundles:
-                raise
-            return await asyncio.to_thread(self._verify_blocks, bundles, start, count)
+            except AgentWorldError as error:
+                errors.append(error)
+                return None
+
+        result = None if self.bucket is None else await self.bucket.request(attempt)
+        if errors and not result:
+            raise _BucketDamaged(f"{BACKUP_DAMAGED}: {errors[-1]}") from errors[-1]
+        return result
 
     def _decode_blocks(self, response: bytes, start: int, count: int) -> tuple[BlockBundle, ...]:
         return self._verify_blocks(decode(Blocks, response, limit=2 * BYTES_PER_RESPONSE).bundles, start, count)
@@ -358,25 +415,47 @@ class HistoryFetcher:
         """
         while not await self.ledger.wait_height(1, seconds=self.retry_seconds):
             pass
-        while self.ledger.first_height > (target_height := self._target_height()):
-            started_at = asyncio.get_running_loop().time()
+        backoff = Backoff(initial=self.retry_seconds, maximum=MAX_RETRY_SECONDS)
+        while True:
             try:
-                if self.ledger.write_problem:
-                    raise Busy(str(self.ledger.write_problem))
-                await self._backfill_batch(target_height)
+                await self._backfill()
+                break
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                log.info(
-                    "failed to backfill the blocks before height %d, will retry: %s", self.ledger.first_height, error
-                )
-                self._has_recent_blocks = True
-                await asyncio.sleep(self.retry_seconds)
+                if isinstance(error, _BucketDamaged) and self._batch_size > 1:
+                    self._batch_size = 1  # the later blocks of the batch may be intact
+                    continue
+                if not self.damage:
+                    backoff.reset()
+                self._note_failure(error)
+            await asyncio.sleep(backoff.delay)
+            backoff.increase()
+        self._has_recent_blocks, self.damage = True, ""
+
+    def _note_failure(self, error: AgentWorldError) -> None:
+        self._has_recent_blocks, self._seconds_per_block = True, 0.0
+        if not isinstance(error, _BucketDamaged):
+            log.info("failed to backfill the blocks before height %d, will retry: %s", self.ledger.first_height, error)
+        elif str(error) != self.damage:
+            self.damage = str(error)
+            log.warning("cannot fetch the blocks before height %d, because %s", self.ledger.first_height, error)
+
+    async def _backfill(self) -> None:
+        """Fetch batches down to the target height, and measure the rate. Raises at the first failure."""
+        clock = asyncio.get_running_loop().time
+        started_at, start_height = clock(), self.ledger.first_height
+        while self.ledger.first_height > (target_height := self._target_height()):
+            batch_started_at = clock()
+            if self.ledger.write_problem:
+                raise Busy(str(self.ledger.write_problem))
+            await self._backfill_batch(target_height)
+            if (fetched := start_height - self.ledger.first_height) > 0:
+                self.damage, self._seconds_per_block = "", (clock() - started_at) / fetched
             if self._has_recent_blocks:
                 # New blocks take priority over old ones. Sleep as long as this round took, so that the backfill uses at
                 # most half of the time.
-                await asyncio.sleep(asyncio.get_running_loop().time() - started_at)
-        self._has_recent_blocks = True
+                await asyncio.sleep(clock() - batch_started_at)
 
     def _target_height(self) -> int:
         """Return the height down to which the backfill must fetch blocks now.
@@ -387,8 +466,14 @@ class HistoryFetcher:
         if self.ledger.first_height <= height - interval:
             self._has_recent_blocks = True
         if self.ledger.retention.keeps_history:
-            return self.lowest_needed()
+            return 1 if self._has_only_replica() else self.lowest_needed()
         return max(1, height - self.ledger.retention.snapshots * interval)
+
+    def _has_only_replica(self) -> bool:
+        """Return whether the world was restored from another bucket, and its own has never said what is pruned."""
+        if self.bucket is None or self.bucket.settings.content.restored is None or self.ledger.retention.archived:
+            return False
+        return self.bucket.ownership.standing is None and bool(self.bucket.ownership.problem)
 
     async def _backfill_batch(self, lowest: int) -> None:
         """Fetch and store one batch of blocks directly below the ledger's first height, down to ``lowest`` at most.
@@ -409,8 +494,18 @@ class HistoryFetcher:
             responses += 1
         await asyncio.to_thread(self._verify_hash_chain, bundles)
         links = self.content.expect_results(bundle.block for bundle in bundles)
-        await self.content.store(links, self.ledger)
+        try:
+            await self.content.store(links, self.ledger)
+        except AgentWorldError:
+            await self._find_damaged_result(bundles)
+            raise
         await self.ledger.add_history(bundles)
+
+    async def _find_damaged_result(self, bundles: tuple[BlockBundle, ...]) -> None:
+        """Raise _BucketDamaged if the bucket lacks the last of the events and receipts that could not be fetched."""
+        links = (link for bundle in reversed(bundles) for link in result_refs(bundle.block))
+        if missing := next((link for link in links if not self.ledger.has_blob(link.blob_hash)), None):
+            await self._read_bucket(lambda source: source.blob(missing.blob_hash, height=missing.height))
 
     def _verify_hash_chain(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Raise HashMismatch unless the blocks form a hash chain that leads to the ledger's first block."""

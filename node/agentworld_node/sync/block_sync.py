@@ -230,6 +230,8 @@ class Synchronizer:
         """
         if self.lost_blocks and self.ledger.height >= self._known_height:
             return "the node is fetching the latest blocks from the bucket"
+        if self.lost_blocks and self.bucket_fallback is not None and self.bucket_fallback.may_help:
+            return f"the node is fetching the blocks up to height {self._known_height} from its peers or the bucket"
         if self.lost_blocks:
             local_blocks = f"blocks only up to height {self.ledger.height}" if self.ledger.height else "no blocks"
             return (

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.ledger import Ledger
@@ -27,7 +28,7 @@ they deliver newer blocks faster than the bucket.
 SNAPSHOT_TRIES = 3
 """The number of failed attempts to start from a snapshot in the bucket, after which all blocks are replayed instead.
 
-The snapshot may be permanently damaged, and the blocks alone are sufficient.
+The snapshot may be permanently damaged, and the blocks alone are sufficient. An outage of the bucket does not count.
 """
 
 
@@ -42,6 +43,7 @@ class BucketFallback:
     _has_more: bool = True
     _snapshot_tries_left: int = SNAPSHOT_TRIES
     _restoring: bool = False
+    _has_no_snapshot: bool = False
     _has_reached_end: bool = False
 
     @property
@@ -80,7 +82,7 @@ class BucketFallback:
 
         - The retry delay, which gives peers time to deliver the blocks, has not passed yet.
         - The bucket has delivered no blocks.
-        - The ledger was empty, and this call has started it from a snapshot in the bucket instead.
+        - The ledger was empty, and this call has tried to start it from a snapshot in the bucket instead.
         """
         now = asyncio.get_running_loop().time()
         if self._next_attempt_at is None:
@@ -89,12 +91,15 @@ class BucketFallback:
             return ()
         # Set before the request, because starting from a snapshot already changes the ledger.
         was_restoring, self._restoring = self._restoring, True
-        if self.ledger.height == 0 and self._snapshot_tries_left > 0 and not self.bucket.is_suspended:
-            started = await self.bucket.request(self.snapshots.start_from_bucket)
-            if started is None:
-                self._snapshot_tries_left -= 1
-            if started:
+        if self.ledger.height == 0 and self._snapshot_tries_left > 0:
+            self._has_no_snapshot = False
+            if await self.bucket.request(self._start_from_snapshot):
                 self._has_more = True
+                return ()
+            if not self._has_no_snapshot:
+                # With block 1 in its ledger, the node would have to replay the whole history.
+                self._has_more = self._snapshot_tries_left < SNAPSHOT_TRIES
+                self._restoring, self._next_attempt_at = was_restoring, now + RETRY_DELAY_SECONDS
                 return ()
         blocks = await self.bucket.request(lambda source: self._read_blocks(source, first_height))
         if blocks and self.ledger.block_hash(first_height - 1) not in (None, blocks[0].block.prev_block_hash):
@@ -111,6 +116,17 @@ class BucketFallback:
             return ()
         log.info("fetching the blocks from height %d onward from the bucket, because no node has them", first_height)
         return blocks
+
+    async def _start_from_snapshot(self, source: BucketSource) -> bool:
+        """Try one bucket. The bucket of the restore comes second, so its outcome replaces that of the world's own."""
+        self._has_no_snapshot = False
+        try:
+            has_started = await self.snapshots.start_from_bucket(source)
+        except AgentWorldError:
+            self._snapshot_tries_left -= 1
+            raise
+        self._has_no_snapshot = not has_started
+        return has_started
 
     async def _read_blocks(self, source: BucketSource, first_height: int) -> Sequence[BlockBundle]:
         """Read the next blocks. Damage after its restore point does not stop a restored world, which writes nothing."""

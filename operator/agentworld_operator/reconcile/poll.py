@@ -12,6 +12,7 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from agentworld_client.disk_time import shortest_time_left
 from agentworld_client.startup import Startup, round_progress
 from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
@@ -212,7 +213,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             (dataclasses.replace(status.alerts, sinks=()), status.alerts.refusing),
             (status.reconciliation.compared_ms > 0, status.reconciliation.members),
             (status.bucket_complete, status.bucket_problem, status.bucket_late, status.bucket_other_worlds),
-            status.bucket_damaged,
+            (status.bucket_damaged, status.bucket_needed_blocks.bit_length(), status.bucket_needed_ms > 0),
             status.nearly_full,
             (status.engine, status.engine_problem),
             (status.key_problems, status.beat_problem, status.open_proposals, status.modules),
@@ -224,7 +225,12 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
         for name, status in sorted(statuses.items())
     )
     heights = (
-        (status.head.height, status.bucket_height, *(member.height for member in remote_members[name]))
+        (
+            status.head.height,
+            status.bucket_height,
+            shortest_time_left([status.storage_seconds_left]) or 0,  # it is published in the same way as the heights
+            *(member.height for member in remote_members[name]),
+        )
         for name, status in sorted(statuses.items())
     )
     return Fingerprint(facts, tuple(heights))

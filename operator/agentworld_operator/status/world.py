@@ -320,6 +320,15 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
         "missing": summary.missing,
         "pendingNodes": list(summary.pending_nodes),
     }
+    is_stopped = facts.topology.world.spec.hibernated or not facts.statuses
+    if needed_blocks := before.get("bucketNeededBlocks") if is_stopped else summary.bucket_needed_blocks:
+        fields["bucketNeededBlocks"] = needed_blocks
+    if summary.bucket_needed_ms:
+        fields["bucketNeededFor"] = format_duration(summary.bucket_needed_ms)
+    if (seconds := summary.seconds_left) is not None:
+        # The forecast drifts even in an idle world, and each new value would be an API write.
+        stored = before.get("secondsLeft") or 0
+        fields["secondsLeft"] = stored if abs(seconds - stored) <= stored // 10 else seconds
     if not facts.topology.world.spec.storage.object_store:
         return fields
     bucket_time = str(before.get("bucketTime") or "")
@@ -327,7 +336,6 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
         bucket_time = timestamp(summary.bucket_complete_ms)
     # Only a running node can tell that damage is gone. The operator reads no more than the end of the bucket.
     last_problem = str(before.get("bucketProblem") or "")
-    is_stopped = facts.topology.world.spec.hibernated or not facts.statuses
     damage = last_problem if is_stopped and BACKUP_DAMAGED in last_problem else ""
     return fields | {
         "bucketComplete": summary.bucket_complete and not damage,

@@ -92,6 +92,7 @@ DOCUMENT: dict[str, Any] = {
     "storage": {
         "state": "ok",
         "used_percent": 81,
+        "seconds_left": 600,
         "checked": True,
         "missing": 2,
         "bucket_complete": True,
@@ -100,6 +101,8 @@ DOCUMENT: dict[str, Any] = {
         "bucket_keys": True,
         "bucket_complete_ms": 9,
         "bucket_height": 6,
+        "bucket_needed_blocks": 2,
+        "bucket_needed_ms": 60_000,
         "bucket_late": "one block is on its way",
         "recovery_point_ms": 30_000,
         "bucket_other_worlds": ["ef" * 32],
@@ -197,6 +200,7 @@ STATUS = NodeStatus(
     ),
     storage_state="ok",
     storage_used_percent=81,
+    storage_seconds_left=600,
     storage_checked=True,
     storage_missing=2,
     bucket_complete=True,
@@ -205,6 +209,8 @@ STATUS = NodeStatus(
     bucket_keys=True,
     bucket_complete_ms=9,
     bucket_height=6,
+    bucket_needed_blocks=2,
+    bucket_needed_ms=60_000,
     bucket_late="one block is on its way",
     recovery_point_ms=30_000,
     bucket_other_worlds=("ef" * 32,),
@@ -316,6 +322,14 @@ def test_bucket_counts_as_a_copy_only_if_a_complete_node_confirms_it() -> None:
     failing = dataclasses.replace(partly, bucket_complete=False, bucket_problem="is full")
     expected = StorageSummary(holders=2, wanted=2, bucket_complete=True, bucket_problem="is full")
     assert storage_of({"a": holder, "b": failing}, []) == expected
+
+
+def test_bucket_is_needed_until_one_storage_node_has_the_history() -> None:
+    slow = NodeStatus(roles=("storage",), bucket_needed_blocks=9, bucket_needed_ms=5)
+    fast = NodeStatus(roles=("storage",), bucket_needed_blocks=4, bucket_needed_ms=2)
+    found = storage_of({"a": slow, "b": fast, "c": NodeStatus(roles=("validator",))}, [])
+    assert (found.bucket_needed_blocks, found.bucket_needed_ms) == (4, 2)
+    assert not storage_of({"a": slow, "b": NodeStatus(roles=("storage",))}, []).bucket_needed_blocks
 
 
 def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
