@@ -184,6 +184,10 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "1 if the node is waiting for another process to unlock one of its SQLite files, otherwise 0",
     ),
+    "agentworld_storage_remaining_seconds": (
+        "gauge",
+        "Time until the data directory is full at the recent rate, up to one year. Absent while it is unknown",
+    ),
     "agentworld_storage_used_ratio": ("gauge", "Used fraction of the disk that holds the data directory, from 0 to 1"),
     "agentworld_bucket_age_seconds": (
         "gauge",

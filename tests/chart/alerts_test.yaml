@@ -4,6 +4,17 @@ rule_files: [../../charts/agent-world/files/alerts.yaml]
 evaluation_interval: 1m
 
 tests:
+  - name: a volume that lasts less than a week alerts, also across a restart, but a short burst does not
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_storage_remaining_seconds{namespace="a",pod="w-0"}', values: 600000x30 stale _x5 600000x40 900000x20}
+      - {series: 'agentworld_storage_remaining_seconds{namespace="a",pod="w-1"}', values: 900000x40 600000x40 900000x20}
+    promql_expr_test:
+      - expr: count by (pod) (ALERTS{alertname="NodeStorageFillingUp", alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{labels: '{pod="w-0"}', value: 1}]
+      - {expr: 'count(ALERTS{alertname="NodeStorageFillingUp"})', eval_time: 90m, exp_samples: []}
+
   - name: a healthy world raises no alert
     interval: 1m
     input_series:

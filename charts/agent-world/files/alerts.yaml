@@ -270,6 +270,18 @@ groups:
             The node fetches missing blocks automatically. If the lag does not decrease, run `kubectl exec -n
             {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and check the log of the pod.
 
+      - alert: NodeStorageFillingUp
+        # A node has no forecast for a short time after a restart, which must not resolve the alert.
+        expr: min without (instance) (last_over_time(agentworld_storage_remaining_seconds[15m])) < 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} will run out of space in {{ $value | humanizeDuration }}.
+          description: >-
+            The node stops when its volume is full. Increase storage.size in the World or Validator (and
+            spec.storage.maxBlobBytes, if it is set), or enable spec.storage.pruneToBucket.
+
       - alert: NodeStorageNearlyFull
         expr: max without (instance) (agentworld_storage_used_ratio) >= 0.8
         for: 10m
@@ -278,7 +290,8 @@ groups:
           summary: >-
             The volume of node {{ $labels.namespace }}/{{ $labels.pod }} is {{ $value | humanizePercentage }} full.
           description: >-
-            The node stops when its volume is full. Increase storage.size or storage.maxSize in the World or Validator.
+            The node stops when its volume is full. Increase storage.size or storage.maxSize in the World or Validator,
+            or enable spec.storage.pruneToBucket.
             If the volume does not expand, `kubectl describe pvc -n {{ $labels.namespace }}` shows why.
 
       - alert: NodeStorageFull
@@ -291,7 +304,7 @@ groups:
           summary: >-
             Node {{ $labels.namespace }}/{{ $labels.pod }} has stopped working because its data directory is full.
           description: >-
-            Increase storage.size in the World or Validator, or free up space on the volume. No data is lost. Set
+            Increase storage.size in the World or Validator, or enable spec.storage.pruneToBucket. No data is lost. Set
             storage.maxSize to expand the volume automatically before it fills up.
 
       - alert: NodeStorageLocked

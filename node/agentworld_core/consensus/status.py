@@ -226,7 +226,7 @@ RECOVERING_VOTES = "RecoveringVotes"
 CLOCKS_DIFFER = "ClocksDiffer"
 
 #: The data directory is full.
-#: Action: Free some space, expand the volume, or raise the limit that the message names.
+#: Action: Expand the volume or raise the limit that the message names, or enable `spec.storage.pruneToBucket`.
 STORAGE_FULL = "StorageFull"
 
 #: Another process holds the write lock of one of the node's SQLite files.

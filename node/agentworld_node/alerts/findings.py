@@ -59,6 +59,8 @@ class FaultFinder:
     access_file: AccessFile | None = None
     backup_damage: Callable[[], str] = str
     """Returns the damage that this node has found in the bucket. Other nodes may not have read the same objects."""
+    disk_warning: Callable[[bool], str | None] = lambda _is_open: ""
+    """See ``DiskMonitor.warning``."""
     _at_risk_since: float | None = None
     _comparison_wait: tuple[int, float] = (0, 0)
     """The state for detecting that the periodic comparison of the validators' revoked keys is overdue.
@@ -80,6 +82,11 @@ class FaultFinder:
         if problem := self.ledger.write_problem:
             code = {STORAGE_FULL: "disk_full", STORAGE_LOCKED: "storage_locked"}[problem.state]
             findings.append(self._ongoing_finding(self.node_id, code, CRITICAL, str(problem)))
+        filling = open_alerts.get((self.node_id, "disk_filling"))
+        if warning := self.disk_warning(filling is not None):
+            findings.append(self._ongoing_finding(self.node_id, "disk_filling", WARN, warning))
+        elif warning is None and filling is not None:  # a restart does not resolve the alert
+            findings.append(_unchanged_finding(filling))
         if damage := self.backup_damage():
             findings.append(self._ongoing_finding(self.node_id, "backup_damaged", CRITICAL, damage))
         self.revocation_comparer.has_open_alert = any(

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from agentworld_client.disk_time import VOLUME_REMEDY
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_node.ledger.data_dir import DataDir
@@ -29,7 +30,6 @@ log = logging.getLogger(__name__)
 WRITE_RETRY_SECONDS = 1.0
 CHECKPOINT_BYTES = 16 * 1024 * 1024
 """A checkpoint starts after this many bytes of writes. This limits the WAL that a start after a crash must read."""
-VOLUME_REMEDY = "expand the volume or free up disk space, or enable spec.storage.pruneToBucket"
 LIMIT_REMEDY = "increase that limit, or enable spec.storage.pruneToBucket"
 
 
@@ -146,9 +146,9 @@ class Persistence:
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
         self.update_full_flag()
-        if self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes):
-            if self._checkpoint_task is None or self._checkpoint_task.done():
-                self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
+        is_due = self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes)
+        if is_due and (self._checkpoint_task is None or self._checkpoint_task.done()):
+            self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:
         """Run ``work`` once, and return False if it must be retried because of a full disk or a lock."""
@@ -219,6 +219,7 @@ class Persistence:
         if self.full and not was_full:
             log.error("rejecting new actions: %s", self.write_problem)
         if was_full and not self.full:
+            self._reclaim_problem = ""
             log.info("the data directory has free space again")
 
     @property

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from agentworld_client.util.files import sync_directory, sync_file
-from agentworld_node.storage.errors import DataDirLocked, StorageFailed
+from agentworld_node.storage.errors import DataDirLocked, StorageFailed, is_disk_full
 
 
 class Volume(NamedTuple):
@@ -230,6 +230,10 @@ def write_atomically(files: FileSystem, path: Path, data: bytes, *, temporary: P
         file.write_at(0, data)
         if sync:
             file.sync()
+    except OSError as error:
+        if is_disk_full(error):  # the partial file has taken the last bytes of the disk
+            files.remove(temporary)
+        raise
     finally:
         file.close()
     files.rename(temporary, path)

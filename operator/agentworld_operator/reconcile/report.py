@@ -55,6 +55,7 @@ _PROGRESS_FIELDS = {
     "reconcile",
     "storage.bucketHeight",
     "storage.bucketTime",
+    "storage.secondsLeft",
 }
 """The status fields that change while a world does nothing but commit blocks."""
 
