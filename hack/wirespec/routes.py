@@ -119,12 +119,14 @@ ROUTES: dict[str, tuple[Route, ...]] = {
 # Descriptions of the request and response bodies that are not messages of the schema.
 DIGEST, NOTHING, DRAFT, TIME = "Digest of the requester's set", "Empty", "Draft of the genesis", "Current time"
 GENESIS_HASH = "Genesis hash of the sender"
+HEIGHT = "Height of a snapshot"
 NONCE, SIGN_OF_LIFE = "Nonce of a claim", "[Sign of life](#instances)"
-RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH, NONCE, SIGN_OF_LIFE)
+RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH, HEIGHT, NONCE, SIGN_OF_LIFE)
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
     "get_snapshot": ("get_blocks", "snapshot_offer"),
+    "find_snapshot": ("get_blocks", HEIGHT),
     "get_content": ("get_contents", "contents"),
     "get_receipt": ("get_contents", "receipt"),
     "get_batch": ("get_batch", "batch_outline"),

@@ -23,7 +23,11 @@ class Tip:
 
 
 class WorldSource(Protocol):
-    """Read access to one world. For a missing item, methods raise an error whose code ends in ``not_found``."""
+    """Read access to one world. For a missing item, methods raise an error whose code ends in ``not_found``.
+
+    A source that lacks some snapshots should also have ``async def snapshot_before(height) -> int``, which returns the
+    height of its latest snapshot at or below ``height``, or 0.
+    """
 
     async def genesis(self) -> Genesis:
         """Return the genesis document."""

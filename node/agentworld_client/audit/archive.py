@@ -42,6 +42,7 @@ from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.ledger.genesis import chain_from_snapshot, genesis_hash
 from agentworld_core.ledger.journal import SEGMENT_LIMIT, event_root_of, read_events
 from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT, load_manifest
+from agentworld_core.membership.directory_chain import with_shared_entries
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Genesis
 
 __all__ = ["BATCH_BYTES", "BLOCK_LIMIT", "DOCUMENT_LIMIT", "RECEIPTS_LIMIT", "ArchiveSource"]
@@ -128,7 +129,7 @@ class ArchiveSource:
     async def height_of_action(self, action_id: str) -> int | None:
         """Return the height of the block that contains an action. Raise NotFound if it is not there."""
         check_hash(action_id, field="action_id")
-        if self._index is not None:
+        if self._index is not None and self._offsets is None:
             with self._falling_back_to_scan():
                 height = self._index.height_of_action(action_id)
                 if height is None:
@@ -157,6 +158,8 @@ class ArchiveSource:
         """
         check_hash(content_hash, field="hash")
         data = self._recent_blobs.get(content_hash)
+        if data is None and self._offsets is not None and self._recent_height == self.header.snapshot_height:
+            data = self._snapshot_blobs().get(content_hash)  # the copy in the index must not hide damage
         if data is None and self._index is not None:
             with self._falling_back_to_scan():
                 data = self._index.blob(content_hash)
@@ -174,10 +177,22 @@ class ArchiveSource:
         """Return the height of the latest snapshot in the archive or its index at or below ``height``, or 0."""
         if height >= self.header.snapshot_height:
             return self.header.snapshot_height
-        if self._index is not None and height > 0:
+        interval, step = self._genesis.parameters.snapshot_interval, 1
+        while self._index is not None and height > 0:
             with self._falling_back_to_scan():
-                return self._index.snapshot_before(height, interval=self._genesis.parameters.snapshot_interval)
+                found = self._index.snapshot_before(height, interval=interval)
+                if not found or self._is_snapshot_indexed(found):
+                    return found
+                if step == 1 and self._index is not None:
+                    message = "ignoring %s for height %d: its snapshot is damaged; export the archive again"
+                    _log.warning(message, self._index_path, found)
+                height, step = found - step, 2 * step  # many snapshots may share a damaged chunk
         return 0
+
+    def _is_snapshot_indexed(self, height: int) -> bool:
+        """Return whether the index has an intact snapshot. Otherwise, a request for its blobs would scan all blocks."""
+        reference = self._read_block(height)[0].block.snapshot_ref
+        return reference is not None and self._index is not None and self._index.has_snapshot(reference)
 
     def check_rest(self, chain: ChainLinks) -> None:
         """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.
@@ -245,12 +260,15 @@ class ArchiveSource:
         try:
             yield
         except (IndexUnusable, ArchiveDamaged) as error:
+            self._close_index()
             self._scan()
             _log.warning("ignoring %s: %s; export the archive again for a new index", self._index_path, error)
 
     def _scan(self) -> array.array[int]:
-        """Stop using the index, and check the order of all entries once. Return the offset after each height."""
-        self._close_index()
+        """Check the order of all entries once, and return the offset after each height.
+
+        From then on, the index only provides older snapshots.
+        """
         if self._offsets is None:
             offsets = self._scan_blocks()
             self._read_back(offsets[-1])
@@ -261,7 +279,7 @@ class ArchiveSource:
         """Read the directories, which start at ``offset``, and record the offset of the snapshot."""
         entries = ArchiveEntries(self._file)
         entries.offset = offset
-        self._directories = list(self._read_directories(entries))
+        self._directories = list(with_shared_entries(self._read_directories(entries)))
         snapshot_height = self.header.height - self.header.height % self._genesis.parameters.snapshot_interval
         if self.header.snapshot_height != snapshot_height:
             raise ArchiveDamaged(f"does not reference the snapshot at height {snapshot_height}", entry=HEADER_NAME)
@@ -316,7 +334,7 @@ class ArchiveSource:
     def _read_block(self, height: int) -> tuple[BlockBundle, dict[str, bytes]]:
         """Read a block, and return it with its verified journal and receipt blobs by content hash."""
         self._recent_height = height
-        if (index := self._index) is not None:
+        if (index := self._index) is not None and self._offsets is None:
             with self._falling_back_to_scan():
                 return self._read_entries(height, start=index.end_of_block(height - 1), end=index.end_of_block(height))
         offsets = self._scan()
@@ -399,7 +417,7 @@ def _heights_around(height: int, *, last: int) -> Iterator[int]:
 
 
 def ignore_archive_index(source: WorldSource) -> None:
-    """Make an archive check the order of all its entries, and stop using its index. Other sources are not affected."""
+    """Make an archive check the order of all its entries, and use its index only for older snapshots."""
     if isinstance(source, ArchiveSource):
         source._scan()  # noqa: SLF001 - not a part of the public API
 

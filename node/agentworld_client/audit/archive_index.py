@@ -3,7 +3,7 @@
 An archive can only be searched from its beginning, and has only its last snapshot. Readers of format 1 reject any
 additional entry, so the index is a SQLite database beside it. The archive is complete without it.
 
-The index is not trusted. Its snapshots are verified like any others, and a verification of the archive ignores it.
+The index is not trusted. Its snapshots are verified like any others, and a verification uses nothing else of it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.audit_files import ArchiveHeader
-from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, build_snapshot
+from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, build_snapshot, is_worth_keeping, load_manifest
 from agentworld_core.messages import BlockBundle
 from agentworld_core.world.tree import Tree
 
@@ -109,11 +109,16 @@ class ArchiveIndex:
         return found
 
     def blob(self, content_hash: str) -> bytes | None:
-        """Return a manifest or chunk of a snapshot after checking its hash, or None."""
+        """Return a manifest or chunk of a snapshot, or None if it is missing or does not match its hash."""
         data = self._query(bytes, "SELECT data FROM blobs WHERE hash = ?", content_hash)
-        if data is not None and content_id(data) != content_hash:
-            raise IndexUnusable(f"blob {content_hash} is damaged")
-        return data
+        return data if data is not None and content_id(data) == content_hash else None
+
+    def has_snapshot(self, reference: str) -> bool:
+        """Return whether the manifest with this content hash and all of its chunks are intact."""
+        data = self.blob(reference)
+        return data is not None and all(
+            self.blob(chunk.content_hash) for chunk in load_manifest(reference, lambda _: data).chunks
+        )
 
     def _query(self, kind: type[_T], statement: str, key: object) -> _T | None:
         try:
@@ -139,7 +144,7 @@ class IndexWriter:
         self._temporary = archive.parent / f".index.{secrets.token_hex(4)}"
         self._database: sqlite3.Connection | None = None
         self._snapshot_tree = Tree.empty()
-        self._snapshot_bytes = 0
+        self._snapshot_offset = 0
 
     def start(self, header: ArchiveHeader, *, end_offset: int) -> None:
         """Create the database if the archive needs an index. The genesis ends at ``end_offset``."""
@@ -159,13 +164,14 @@ class IndexWriter:
         block, height = bundle.block, bundle.block.height
         self._insert("blocks VALUES (?, ?)", [(height, end_offset)])
         self._insert("actions VALUES (?, ?)", ((bytes.fromhex(a.action_id), height) for a in bundle.batch.actions))
-        # With a large state and small blocks, all snapshots together would be many times larger than the archive.
-        if block.snapshot_ref is not None and self._snapshot_bytes <= end_offset // 2:
-            blobs = build_snapshot(tree, world_id=block.world_id, height=height, since=self._snapshot_tree).blobs
+        if block.snapshot_ref is None:
+            return
+        blobs = build_snapshot(tree, world_id=block.world_id, height=height, since=self._snapshot_tree).blobs
+        snapshot_bytes = sum(map(len, blobs.values()))
+        if is_worth_keeping(snapshot_bytes=snapshot_bytes, block_bytes=end_offset - self._snapshot_offset):
             self._insert("blobs VALUES (?, ?)", blobs.items())
             self._insert("snapshots VALUES (?)", [(height,)])
-            self._snapshot_tree = tree
-            self._snapshot_bytes += sum(map(len, blobs.values()))
+            self._snapshot_tree, self._snapshot_offset = tree, end_offset
 
     def finish(self, header: ArchiveHeader, *, archive_bytes: int) -> None:
         """Move the index beside the finished archive."""

@@ -2,28 +2,43 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
 from agentworld_client.errors import VerificationFailed, is_read_failure
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
-from agentworld_core.errors import AgentWorldError
+from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot, check_genesis
 from agentworld_core.ledger.snapshot import load_manifest
+from agentworld_core.membership.directory_chain import share_entries
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 
+_log = logging.getLogger(__name__)
 
-async def snapshot_before(source: WorldSource, height: int, *, interval: int) -> int:
-    """Return the height of a source's latest snapshot at or below ``height``, or 0. The answer is not verified.
+_CONSECUTIVE_TRIES = 4
 
-    A source without the method ``snapshot_before`` is assumed to have the snapshot of every ``interval`` blocks.
+
+async def snapshot_heights(source: object, height: int, *, interval: int, above: int = 0) -> AsyncGenerator[int, None]:
+    """Yield the heights at which to try a source's snapshots, descending from ``height`` and greater than ``above``.
+
+    A source without the method ``snapshot_before`` may have a snapshot every ``interval`` blocks. After a few tries
+    the steps double, because a source may lack all old snapshots, or a damaged chunk may be shared by thousands.
     """
-    latest = height - height % interval
-    if latest <= 0 or not hasattr(source, "snapshot_before"):
-        return max(latest, 0)
-    answer = source.snapshot_before(latest)
-    found: int = answer if isinstance(answer, int) else await answer  # an archive's method was released as synchronous
-    return found if 0 <= found <= latest and found % interval == 0 else latest
+    height -= height % interval
+    tries = 0
+    while height > above:
+        if hasattr(source, "snapshot_before"):
+            answer = source.snapshot_before(height)
+            found = answer if isinstance(answer, int) else await answer  # an archive's method is synchronous
+            height = min(height, found - found % interval)
+        if height > above:
+            yield height
+        tries += 1
+        height -= interval << max(0, tries - _CONSECUTIVE_TRIES)
 
 
 def is_missing(error: AgentWorldError) -> bool:
@@ -52,29 +67,41 @@ def prove_genesis(genesis: Genesis) -> None:
         raise VerificationFailed(message, height=0, cause_code=error.code, place=place) from error
 
 
-async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> ChainState:
-    """Return the verified chain state at the latest snapshot at or below ``height``.
+async def chain_before(source: WorldSource, genesis: Genesis, height: int, *, strict: bool = False) -> ChainState:
+    """Return the verified chain state at the source's latest usable snapshot at or below ``height``, or at the genesis.
 
-    Falls back to the genesis if the source does not have that snapshot. Raises VerificationFailed if the genesis or the
-    snapshot is invalid. Errors from reading the snapshot's block pass through.
+    Raises VerificationFailed if the genesis is invalid, and with ``strict`` also for an invalid snapshot, which is
+    otherwise skipped with a warning. Errors from reading a snapshot's block pass through.
     """
     prove_genesis(genesis)
-    snapshot_height = await snapshot_before(source, height, interval=genesis.parameters.snapshot_interval)
-    bundles = await source.blocks(snapshot_height, limit=1) if snapshot_height > 0 else ()
-    if not bundles:
-        return chain_from_genesis(genesis)
-    bundle = bundles[0]
+    async with aclosing(snapshot_heights(source, height, interval=genesis.parameters.snapshot_interval)) as heights:
+        async for snapshot_height in heights:
+            bundles = await source.blocks(snapshot_height, limit=1)
+            try:
+                if bundles and (chain := await _load_chain(source, genesis, bundles[0], snapshot_height)):
+                    return chain
+            except VerificationFailed as error:
+                if strict:
+                    raise
+                _log.warning("starting from an earlier state: %s", error)
+    return chain_from_genesis(genesis)
+
+
+async def _load_chain(source: WorldSource, genesis: Genesis, bundle: BlockBundle, height: int) -> ChainState | None:
+    """Return the chain at the snapshot of the block at ``height``, or None if the source lacks a part of it."""
     try:
+        if bundle.block.height != height:
+            raise StateMismatch("the source returned a different block than requested", field="block.height")
         blobs = await fetch_snapshot(source, bundle)
         directories = await fetch_directories(source, bundle.block.directory_epoch + 1)
         return chain_from_snapshot(genesis, bundle, directories=directories, fetch=blobs.__getitem__)
     except AgentWorldError as error:
         if is_missing(error):
-            return chain_from_genesis(genesis)
+            return None
         if is_read_failure(error):
             raise
         message = f"invalid snapshot: {error}"
-        raise VerificationFailed(message, height=snapshot_height, cause_code=error.code, place=error.field) from error
+        raise VerificationFailed(message, height=height, cause_code=error.code, place=error.field) from error
 
 
 async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, bytes]:
@@ -94,7 +121,8 @@ async def fetch_directories(source: WorldSource, last: int) -> list[Directory]:
     directories: list[Directory] = []
     try:
         async for directory in fetch_ahead(source.directory, range(1, last + 1)):
-            directories.append(directory)  # noqa: PERF401 - the directories before a missing one are kept
+            shared = share_entries(directories[-1], directory) if directories else directory
+            directories.append(shared)
     except AgentWorldError as error:
         if not is_missing(error):
             raise

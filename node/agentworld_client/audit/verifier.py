@@ -232,7 +232,7 @@ class Verifier:
         if start > max(target_height, 1):
             raise InvalidField(f"must not exceed {target_height}, the last height to verify", field="from", value=start)
         if self.chain.height == 0 and start > 1:
-            chain = await chain_before(source, self.genesis, start - 1)
+            chain = await chain_before(source, self.genesis, start - 1, strict=True)
             self.chain = dataclasses.replace(chain, sandbox=self._sandbox)
             self._first_height = self.chain.height + 1
         while self.chain.height < target_height:

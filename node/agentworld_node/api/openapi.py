@@ -101,6 +101,7 @@ _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
         ),
         {"type": "string", "enum": ["pooled", "committed"]},
     ),
+    "/v1/snapshot height": ("The greatest height to consider. The default is the latest.", _HEIGHT | {"minimum": 0}),
     "/v1/socket wait": (
         (
             "When to send the result of an action. `committed` (the default) waits until the action is in a block. "

@@ -23,6 +23,7 @@ from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.consensus.equivocation import evidence_id
 from agentworld_core.errors import (
+    AgentWorldError,
     InvalidField,
     MalformedEncoding,
     NotFound,
@@ -483,13 +484,26 @@ async def blob(request: web.Request) -> web.Response:
         async with request.app[LIMITS].large_response(request):
             data = await asyncio.to_thread(node.ledger.blob, content_hash)
     except BlobNotFound:
-        if node.ledger.first_height == 1 and node.ledger.executes:
+        has_history = node.ledger.first_height == 1 and node.ledger.executes
+        if not node.ledger.may_lack_blobs:
             raise
         async with request.app[LIMITS].large_response(request, is_slow=True):
-            data = await node.history.blob(content_hash)
+            try:
+                data = await node.history.blob(content_hash)
+            except AgentWorldError as error:
+                if has_history:  # only a snapshot can be missing, and a client must not wait for peers to replace it
+                    raise BlobNotFound(content_hash) from error
+                raise
     # Content-addressed data never changes, so it can be cached forever.
     headers = {"Cache-Control": "public, max-age=31536000, immutable"}
     return web.Response(body=data, content_type="application/octet-stream", headers=headers)
+
+
+async def snapshot(request: web.Request) -> web.Response:
+    """Get the ``height`` of the latest available snapshot at or below a height, or 0 if there is none."""
+    height = query_integer(request, "height", MAX_HEIGHT, 0, MAX_HEIGHT)
+    async with request.app[LIMITS].large_response(request, is_slow=True):
+        return web.json_response({"height": await request.app[NODE].snapshot_finder.snapshot_before(height)})
 
 
 async def events(request: web.Request) -> web.StreamResponse:
@@ -669,6 +683,7 @@ OPERATIONS = (
     Operation(web.get("/v1/evidence/{hash}", evidence_by_hash), Role.READ, media=_JSON_OR_CBOR),
     Operation(web.get("/v1/state/{key:.+}", state), Role.READ, query=("proof", "height")),
     Operation(web.get("/v1/blobs/{hash}", blob), Role.READ, media=("application/octet-stream",)),
+    Operation(web.get("/v1/snapshot", snapshot), Role.READ, query=("height",)),
     Operation(web.get("/v1/events", events), Role.READ, query=("from", "to", "kind", "agent"), media=(SSE, JSON)),
     Operation(web.get("/v1/timeline", timeline), Role.READ, query=("from", "to", "buckets")),
     Operation(web.get("/v1/status", status), Role.READ),

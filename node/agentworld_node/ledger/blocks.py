@@ -22,7 +22,15 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.journal import receipts_blob
 from agentworld_core.ledger.snapshot import load_manifest
-from agentworld_core.messages import ActionBatch, BlockBundle, CommitCertificate, Receipt, ReceiptList, WorldBlock
+from agentworld_core.messages import (
+    ActionBatch,
+    BlockBundle,
+    CommitCertificate,
+    Receipt,
+    ReceiptList,
+    SnapshotManifest,
+    WorldBlock,
+)
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, WorldFile
 
@@ -203,3 +211,24 @@ def has_snapshot(block: WorldBlock, world: WorldFile) -> bool:
     if block.snapshot_ref is None or not world.has(block.snapshot_ref):
         return False
     return world.has(*snapshot_blobs(block, world))
+
+
+def stored_manifest(world: WorldFile, height: int) -> SnapshotManifest | None:
+    """Return the manifest of the snapshot at a height, or None if it or its block is not stored or is corrupt."""
+    row = world.block_at(height)
+    try:
+        reference = None if row is None else read_block(world, row).snapshot_ref
+        return None if reference is None else load_manifest(reference, world.get)
+    except (BlobNotFound, BlobCorrupt):
+        return None
+
+
+def find_snapshot(world: WorldFile, height: int, *, interval: int) -> int:
+    """Return the height of the latest snapshot at or below ``height`` that is stored with its block, or 0."""
+    tip = world.tip()
+    height = max(0, min(height, 0 if tip is None else tip.height))
+    latest = height - height % interval
+    found = world.snapshot_before(latest)
+    if found < latest and stored_manifest(world, latest) is not None:
+        found = latest  # it is pinned, or not recorded yet
+    return found if found >= (world.fact(FIRST) or 1) else 0

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
-from agentworld_client.util.own_files import list_own
+from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import ID_PATTERN
@@ -31,8 +31,8 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 
 log = logging.getLogger(__name__)
 
-VOTES, POOL, STATES, LOCK = "votes.sqlite", "pool.cbor", "states", "log/lock"
-"""Paths in a data directory: the vote database, the saved mempool, the cache of past states, and the lock file."""
+VOTES, POOL, LOCK = "votes.sqlite", "pool.cbor", "log/lock"
+"""Paths in a data directory: the vote database, the saved mempool, and the lock file."""
 VETOES = "vetoes.txt"
 
 
@@ -74,6 +74,7 @@ class DataDir:
             stack.callback(lock.close)
             if is_exhausted(path, files):
                 delete_expendable_files(path)
+            _delete_state_cache(path / "states")
             copy_id = files.identity(path / LOCK)
             if needs_migration(path):
                 check_readable(path)
@@ -223,3 +224,12 @@ def _check_votes_exist(path: Path) -> None:
     """Raise VotesMissing if the vote database is missing or empty. SQLite would silently create a new one."""
     if not path.exists() or not path.stat().st_size:
         raise VotesMissing(path)
+
+
+def _delete_state_cache(path: Path) -> None:
+    """Delete the cache of past states that releases up to 0.4.0 wrote."""
+    try:
+        if path.exists():
+            delete_own(path, "[0-9]+|new")
+    except OSError as error:
+        log.warning("failed to delete %s, which is no longer used: %s", path, error)

@@ -75,6 +75,7 @@ from agentworld_node.ledger.blocks import (
     decode_bundle,
     decode_receipts,
     find_block_row,
+    find_snapshot,
     has_snapshot,
     put_bundle,
     read_block,
@@ -194,6 +195,7 @@ class Ledger:
             commit_lock=self._commit_lock,
             history_lock=self._history_lock,
         )
+        self.kept = self.retention.kept
 
     @classmethod
     def open(
@@ -407,6 +409,15 @@ class Ledger:
         newest = self.height - self.height % interval
         return filter(None, map(self.block, range(newest, self.first_height - 1, -interval)))
 
+    def snapshot_before(self, height: int) -> int:
+        """Return the height of the latest snapshot on this node's disk at or below ``height``, or 0."""
+        return find_snapshot(self._world, min(height, self.height), interval=self.genesis.parameters.snapshot_interval)
+
+    @property
+    def may_lack_blobs(self) -> bool:
+        """Whether peers may have blobs of blocks, modules or sparse snapshots that this node cannot serve itself."""
+        return self.first_height > 1 or not self.executes or self.kept.next_to_build() is not None
+
     def count_actions(self) -> int:
         """Return the number of actions in the blocks that this node has."""
         return self._action_counts.between(self.first_height, self.height + 1)[0]
@@ -436,7 +447,8 @@ class Ledger:
         """Return the membership directory of an epoch, or None if it is unknown. ``epoch=None`` returns the latest."""
         if epoch is None:
             return self.chain.directories[-1].directory
-        return next((item.directory for item in self.chain.directories if item.directory.epoch == epoch), None)
+        directories = self.chain.directories
+        return directories[epoch - 1].directory if 1 <= epoch <= len(directories) else None
 
     def committed(self, action_ids: Sequence[str]) -> set[str]:
         """Return the subset of the action ids that are in this node's committed blocks.
@@ -487,6 +499,7 @@ class Ledger:
         try:
             return self._world.get(content_hash)
         except BlobCorrupt:
+            self.kept.note_damage([content_hash])
             self.on_damaged(content_hash)
             raise
         except BlobNotFound:
@@ -537,6 +550,7 @@ class Ledger:
         """
         unreadable_ids = []
         for height in heights:
+            self.kept.check(height)
             needed = self._needed_at(height)
             lost = self._world.missing_or_corrupt(needed)
             # If the block or its snapshot was pruned during the read, its blobs were deleted on purpose.
@@ -567,28 +581,28 @@ class Ledger:
         """Read the given blobs, and return the content ids of the missing and corrupt ones, without duplicates."""
         return self._world.missing_or_corrupt(content_ids)
 
-    def blobs(self) -> Iterator[BlobEntry]:
-        """Yield the content id and size of every stored blob, sorted by id."""
-        return self._world.blobs()
+    def blobs(self, after: str = "") -> Iterator[BlobEntry]:
+        """Yield the content id and size of every stored blob with a greater id than ``after``, sorted by id."""
+        return self._world.blobs(after)
 
     def blobs_at(self, height: int) -> list[str]:
         """Return the content ids of all blobs that belong to a committed block, starting with the block itself.
 
-        This includes its snapshot, if that is stored, and the membership directory that it adds. Raises StateMismatch
-        if this node does not have the block.
+        This includes the membership directory that it adds, but not its snapshot. Raises StateMismatch if this node
+        does not have the block.
         """
         row = self._row_at(height)
         if row is None:
             raise StateMismatch("is not committed on this node", field="height", value=height)
         block = read_block(self._world, row)
         content_ids = [ref.blob_hash for ref in block_refs(row, block)]
-        if block.snapshot_ref is not None and self.has_blob(block.snapshot_ref):
-            content_ids += snapshot_blobs(block, self._world)
         if block.directory_change is not None:
-            content_ids += [
-                item.hash for item in self._world.directories() if item.epoch == block.directory_change.epoch
-            ]
+            content_ids += [item.hash for item in self._world.directories(block.directory_change.epoch)]
         return content_ids
+
+    def snapshot_blobs(self, block: WorldBlock) -> list[str]:
+        """Return the content ids of a block's snapshot: its manifest, and if that is readable, its chunks."""
+        return snapshot_blobs(block, self._world)
 
     def ids_at(self, height: int) -> tuple[str, str]:
         """Return the content ids of the block at a height and of its certificate.

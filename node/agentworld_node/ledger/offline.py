@@ -14,7 +14,7 @@ from agentworld_core.codec import decode
 from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import BlockBundle, Directory, Genesis
-from agentworld_node.ledger.blocks import FIRST, GENESIS, find_block_row, read_block, read_bundle
+from agentworld_node.ledger.blocks import FIRST, GENESIS, find_block_row, find_snapshot, read_block, read_bundle
 from agentworld_node.ledger.data_dir import find_data_dir, read_world
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFailed
@@ -87,6 +87,10 @@ class DataDirSource:
             return self._world.get(check_hash(content_hash, field="hash"))
         except BlobCorrupt as error:
             raise HashMismatch(error.message, field="hash", value=content_hash) from error
+
+    async def snapshot_before(self, height: int) -> int:
+        """Return the height of the latest stored snapshot at or below ``height``, or 0."""
+        return find_snapshot(self._world, height, interval=(await self.genesis()).parameters.snapshot_interval)
 
     def _read(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
         bundles: list[BlockBundle] = []

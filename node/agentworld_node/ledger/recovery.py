@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Container, Iterator
+import sys
+from collections.abc import Iterator
 
 from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import decode
@@ -16,11 +17,11 @@ from agentworld_core.consensus.certificates import round_of
 from agentworld_core.consensus.equivocation import EvidenceSet
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.block import Execution, HeaderInput, execute
-from agentworld_core.ledger.chain import ChainState, ScheduledDirectory, without_state
+from agentworld_core.ledger.chain import ChainState, without_state
 from agentworld_core.ledger.engine_stack import DiagnosticReplay
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot
 from agentworld_core.ledger.journal import read_events
-from agentworld_core.membership.directory import directory_hash
+from agentworld_core.membership.directory_chain import with_shared_entries
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import BlockBundle, Directory, Equivocation, Genesis, Revocation, WorldBlock
 from agentworld_core.world.modules.module_table import open_table
@@ -47,15 +48,15 @@ class Recovery:
         for data in world.statements(EVIDENCE):
             self.evidence.add(decode(Equivocation, data, limit=RECORD_LIMIT))
 
-    def start_chain(self, *, heights: Container[int] | None = None) -> ChainState:
+    def start_chain(self, *, up_to: int = sys.maxsize) -> ChainState:
         """Return the chain at the newest usable snapshot, or at the genesis if there is none.
 
-        ``heights`` restricts the snapshots that are considered. Raises HistoryMissing if there is no usable snapshot
+        Snapshots above the height ``up_to`` are not considered. Raises HistoryMissing if there is no usable snapshot
         and the stored blocks do not start at height 1.
         """
-        for height in reversed(self._world.snapshots()):
-            if heights is not None and height not in heights:
-                continue
+        first = self._world.fact(FIRST) or 1
+        while (height := self._world.snapshot_before(up_to)) >= first:
+            up_to = height - 1
             try:
                 return chain_from_snapshot(
                     self._genesis,
@@ -66,7 +67,7 @@ class Recovery:
                 )
             except AgentWorldError as error:
                 log.warning("failed to load the snapshot at height %d: %s", height, error)
-        if (first := self._world.fact(FIRST) or 1) > 1:
+        if first > 1:
             raise HistoryMissing(self._world.data_dir, first_height=first)
         return chain_from_genesis(self._genesis, sandbox=self._sandbox)
 
@@ -83,10 +84,9 @@ class Recovery:
             head = self._read_or_drop(tip)
             if head is not None:
                 break
-        scheduled = [
-            ScheduledDirectory(directory, directory_hash(directory), row.effective_height)
-            for directory, row in zip(self._directories(), self._world.directories(), strict=True)
-        ]
+        scheduled = list(genesis_chain.directories)
+        for directory, row in zip(self._directories(), self._world.directories(), strict=True):
+            scheduled.append(scheduled[-1].then(directory, row.effective_height))
         links = dataclasses.replace(
             genesis_chain,
             height=head.height,
@@ -94,7 +94,7 @@ class Recovery:
             state_root=head.state_root,
             round=round_of(head),
             time_ms=head.timestamp_ms,
-            directories=(*genesis_chain.directories, *scheduled),
+            directories=tuple(scheduled),
         )
         return without_state(links)
 
@@ -161,7 +161,9 @@ class Recovery:
     def _directories(self) -> list[Directory]:
         """Return the membership directories that blocks have introduced since the genesis, oldest first."""
         hashes = [row.hash for row in self._world.directories()]
-        return [decode(Directory, self._world.get(item), limit=RECORD_LIMIT) for item in hashes]
+        return list(
+            with_shared_entries(decode(Directory, self._world.get(item), limit=RECORD_LIMIT) for item in hashes)
+        )
 
 
 def explain_mismatch(chain: ChainState, bundle: BlockBundle) -> str | None:

@@ -2,7 +2,8 @@
 
 Every node keeps the newest snapshots, and the blocks since the oldest of them. A node without the storage role deletes
 older blocks once a peer has shown that it serves them. A node that keeps history deletes only blocks that are verified
-to be in the bucket. Pinned blobs are never deleted.
+to be in the bucket. Some older snapshots stay for as long as their blocks; see ``KeptSnapshots``. Pinned blobs are
+never deleted.
 
 Snapshots and blocks are marked as deleted first, and then removed in small transactions. If a crash interrupts that,
 the next run finishes it.
@@ -24,7 +25,9 @@ from agentworld_node.ledger.blocks import (
     read_block,
     read_receipts,
     snapshot_blobs,
+    stored_manifest,
 )
+from agentworld_node.ledger.kept_snapshots import KeptSnapshots
 from agentworld_node.ledger.persistence import CHECKPOINT_BYTES, Persistence
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.world_file import BlockRow, WorldFile
@@ -62,6 +65,7 @@ class Retention:
         """
         self.first = int(world.fact(FIRST) or 1)
         """The height of the first block that this node has."""
+        self.kept = KeptSnapshots(world, interval=interval)
         self._archived = int(world.fact(ARCHIVED) or 0)
         self._world = world
         self._persistence = persistence
@@ -76,7 +80,7 @@ class Retention:
 
     @property
     def oldest_snapshot(self) -> int:
-        """The height of the oldest stored snapshot, complete or not. Only blocks below it may be deleted.
+        """The height of the oldest recent snapshot, complete or not. Only blocks below it may be deleted.
 
         This is 0 until the world has reached its second snapshot, because a new node needs all blocks until then.
         """
@@ -115,12 +119,14 @@ class Retention:
         """
         self.snapshots = snapshots
         try:
+            self._expire_snapshots()
             self._drop_snapshots()
         except StorageFull as error:
             log.warning("failed to remove old snapshots, will retry after the next snapshot: %s", error)
 
     async def apply(self) -> None:
         """Delete the snapshots and blocks that are no longer retained, and shrink the database."""
+        await self._persistence.write(self._expire_snapshots)
         async with self._commit_lock:  # a block that is being committed may share chunks with an old snapshot
             await self._persistence.write(self._drop_snapshots)
         if not self.keeps_history and (oldest := self.oldest_snapshot):
@@ -133,6 +139,8 @@ class Retention:
         await self._shrink()
 
     async def _drop_blocks_below(self, height: int) -> None:
+        while blob_hashes := self._world.kept_blobs(0, height, limit=DELETE_BATCH_BLOBS):
+            await self._persistence.write(partial(self._drop_kept, blob_hashes, below=height))
         while (lowest := self._world.lowest()) is not None and lowest.height < height:
             await self._persistence.write(partial(self._drop_block, lowest))
 
@@ -140,25 +148,32 @@ class Retention:
         while self._world.free_fraction > MAX_FREE_FRACTION:
             await self._persistence.write(lambda: self._world.shrink(pages=SHRINK_BATCH_PAGES))
 
-    def _drop_snapshots(self) -> None:
-        """Delete the old snapshots, except for the chunks that a retained or a newer snapshot shares."""
+    def _expire_snapshots(self) -> None:
+        """Mark the snapshots before the recent ones for deletion, after protecting those that are worth keeping."""
         world, complete_heights = self._world, self._world.snapshots()
-        retained = complete_heights[-self.snapshots :]
-        if not retained:
+        if not (expired := set(complete_heights[: -self.snapshots])):
             return
         # A node that catches up quickly stores some snapshots without recording them. Their blobs would never be
-        # deleted, so mark these snapshots for deletion too.
+        # deleted, so look at the heights in between too.
         first_snapshot_height = self.first + -self.first % self._interval  # rounded up to a multiple of the interval
-        for height in range(max(complete_heights[0], first_snapshot_height), retained[0], self._interval):
-            if height not in complete_heights and self._has_manifest(height):
+        start = max(complete_heights[0], first_snapshot_height)
+        for height in sorted(expired.union(range(start, complete_heights[-self.snapshots], self._interval))):
+            manifest = stored_manifest(world, height)
+            if manifest is not None and world.has(*(chunk.content_hash for chunk in manifest.chunks)):
+                if self.kept.should_keep(manifest):
+                    self.kept.keep(manifest, {})
+                self.kept.mark_examined(height)
+            if manifest is not None or height in expired:
                 world.put_snapshot(height, complete=False)
-        for height in complete_heights[: -self.snapshots]:
-            world.put_snapshot(height, complete=False)
-        if not (expired := world.snapshots(complete=False)):
+            if world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self._persistence.space.max_wal_bytes):
+                world.checkpoint()
+
+    def _drop_snapshots(self) -> None:
+        """Delete the expired snapshots, except for the blobs of kept, recent and newer snapshots."""
+        world = self._world
+        if not (expired := world.snapshots(complete=False)) or not world.snapshots():
             return
-        tip = world.tip()
-        newer = range(retained[-1] + 1, 1 + (0 if tip is None else tip.height))
-        needed = {blob for height in (*retained, *newer) for blob in self._snapshot_blobs_at(height)}
+        needed = self._recent_blobs()
         for height in expired:
             # Delete the manifest last, because after a crash it is needed to find the remaining chunks.
             unused = [blob for blob in reversed(self._snapshot_blobs_at(height)) if blob not in needed]
@@ -168,13 +183,20 @@ class Retention:
                     world.checkpoint()
             world.delete_snapshot_row(height)
 
-    def _has_manifest(self, height: int) -> bool:
-        """Return whether the block at a height is readable, and the manifest of its snapshot is stored."""
-        row = self._world.block_at(height)
-        if row is None or self._world.missing_or_corrupt([row.block_hash]):
-            return False
-        reference = read_block(self._world, row).snapshot_ref
-        return reference is not None and self._world.has(reference)
+    def _drop_kept(self, blob_hashes: Sequence[str], *, below: int) -> None:
+        """Delete the given blobs of the kept snapshots below a height, unless a later snapshot shares them."""
+        world = self._world
+        with world.transaction():
+            released = {blob for blob, height in world.kept_heights(blob_hashes).items() if height < below}
+            world.release_blobs(released)
+            world.delete(released - self._recent_blobs())
+
+    def _recent_blobs(self) -> set[str]:
+        """Return the blobs of the recent snapshots, and of the newer ones that are not recorded yet."""
+        recent, tip = self._world.snapshots(), self._world.tip()
+        newest = recent[-1] if recent else self.first - self.first % self._interval
+        newer = range(newest, 1 + (0 if tip is None else tip.height), self._interval)
+        return {blob for height in {*recent, *newer} for blob in self._snapshot_blobs_at(height)}
 
     def _snapshot_blobs_at(self, height: int) -> Sequence[str]:
         row = self._world.block_at(height)
@@ -198,6 +220,8 @@ class Retention:
                 refs, action_ids = [], []
             world.delete(ref.blob_hash for ref in refs if ref.blob_hash != NO_RECEIPTS)
             world.remove_block(row.height, action_ids)
+            if row.height % self._interval == 0:
+                world.forget_examined()  # if pruning is disabled, the blocks come back without their snapshots
 
 
 async def _never_stored_elsewhere(_first: int, _last: int) -> bool:

@@ -61,7 +61,7 @@ def salvage(damaged: Path, world: WorldFile, *, source: str = "", progress: Star
     if not job.position.is_resumed:
         job.report("copying pins and revocations")
         with job.batch():
-            for table in ("facts", "statements", "directories", "snapshots", "pins", "pinned"):
+            for table in ("facts", "statements", "directories", "snapshots", "kept", "pins", "pinned"):
                 with skip_if_unreadable(f"part of the table {table}"):
                     for row in format_v1.rows(damaged, f"SELECT * FROM {table}"):  # noqa: S608
                         world.insert(table, [row])

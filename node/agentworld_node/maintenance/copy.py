@@ -20,7 +20,7 @@ from agentworld_node.storage.world_file import WORLD_DB, WorldFile
 def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:
     """Copy a data directory to ``target``, sync the copy, and return its size in bytes.
 
-    Caches that the node can recompute, such as past states, are not copied. Raises InvalidField unless the target is
+    Caches that the node can recompute, such as native code, are not copied. Raises InvalidField unless the target is
     absent or empty, and NotFound if ``path`` is not a data directory.
     """
     check_data_dir(path)

@@ -12,10 +12,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from agentworld_client.util.own_files import delete_own
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import StateMismatch
-from agentworld_node.ledger.data_dir import STATES, DataDir, check_data_dir, read_stopped_world
+from agentworld_node.ledger.data_dir import DataDir, check_data_dir, read_stopped_world
 from agentworld_node.maintenance.inventory import Amount, Inventory
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
@@ -102,16 +101,5 @@ def _delete_selected(world: WorldFile, inventory: Inventory) -> None:
 
 @contextmanager
 def _open_for_writing(path: Path, *, files: FileSystem) -> Iterator[WorldFile]:
-    """Open a data directory for writing, and yield its world database.
-
-    If the disk is too full for that, the cache of past states is deleted first; the node recomputes it.
-    """
-    try:
-        data_dir = DataDir.open(path, files=files)
-    except StorageFull:
-        if not (path / STATES).exists():
-            raise
-        delete_own(path / STATES, "[0-9]+|new")
-        data_dir = DataDir.open(path, files=files)
-    with data_dir:
+    with DataDir.open(path, files=files) as data_dir:
         yield data_dir.world

@@ -37,6 +37,7 @@ CREATE TEMP TABLE needed (hash BLOB PRIMARY KEY, kind TEXT NOT NULL, height INTE
 CREATE TEMP TABLE wrong (number INTEGER PRIMARY KEY, hash BLOB NOT NULL UNIQUE, problem TEXT NOT NULL);
 CREATE TEMP TABLE going (number INTEGER PRIMARY KEY, hash BLOB NOT NULL, size INTEGER NOT NULL, before INTEGER);
 """
+_REQUIRE_KEPT = "INSERT OR IGNORE INTO temp.needed SELECT hash, 'chunk', height FROM kept JOIN blobs USING (hash)"
 _RECORD_MISSING = """
 INSERT OR IGNORE INTO temp.wrong (hash, problem)
 SELECT hash, 'missing' FROM temp.needed WHERE hash NOT IN (SELECT hash FROM blobs) ORDER BY height
@@ -79,7 +80,7 @@ class Amount:
 class Inventory:
     """The blobs that a world database requires for its blocks, from height ``first`` to ``height``.
 
-    - ``snapshots`` lists the heights of the retained snapshots.
+    - ``snapshots`` lists the heights of the recent snapshots. The older, kept snapshots are required too.
     - ``unreadable_snapshots`` lists the retained snapshots whose manifest is damaged or missing. Their chunks are
       unknown.
     - ``problems`` describes the index rows that do not match the blocks.
@@ -105,6 +106,8 @@ class Inventory:
             rows = ((bytes.fromhex(blob_hash), kind, height) for blob_hash, kind, height in self._required_blobs())
             connection.executemany("INSERT OR IGNORE INTO temp.needed VALUES (?, ?, ?)", rows)
             connection.execute("INSERT OR IGNORE INTO temp.needed SELECT hash, kind, height FROM pinned")
+            if world.kept_before(self.height):  # the block of a kept snapshot may be unreadable, or await its backfill
+                connection.execute(_REQUIRE_KEPT)
             connection.execute("COMMIT")
 
     def _required_blobs(self) -> Iterator[BlobRef]:
@@ -171,14 +174,14 @@ class Inventory:
         # A snapshot after the newest recorded one may still be completed. Its stored blobs are kept, but its absent
         # blobs do not count as missing.
         is_newer = height > max(self.snapshots, default=0)
-        if reference is None or not (is_newer or height in self.snapshots):
+        if reference is None or not (is_newer or height in self.snapshots or self.world.kept_before(height) == height):
             return
         refs = [BlobRef(reference, "manifest", height)]
         try:
             manifest = load_manifest(reference, self.world.get)
             refs += [BlobRef(chunk.content_hash, "chunk", height) for chunk in manifest.chunks]
         except AgentWorldError:
-            if not is_newer:
+            if height in self.snapshots:
                 self.unreadable_snapshots.append(height)
         yield from (ref for ref in refs if not is_newer or self.world.has(ref.blob_hash))
 

@@ -12,7 +12,7 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from itertools import islice, pairwise
+from itertools import islice
 from pathlib import Path
 
 from agentworld_client.source import WorldSource
@@ -200,12 +200,12 @@ class _Repairer:
             self.notes.append("the genesis is not in the data directory; specify it with --genesis-file")
             return
         recovery = Recovery(genesis, inventory.world, sandbox=self._sandbox)
-        starts = [0, *inventory.snapshots]
-        for start, end in pairwise([*starts, inventory.height]):
-            if not (heights := [height for height in replay_heights if start < height <= end]):
-                continue
+        heights_by_start = defaultdict[int, list[int]](list)
+        for height in sorted(replay_heights):
+            heights_by_start[inventory.world.snapshot_before(height - 1)].append(height)
+        for start, heights in heights_by_start.items():
             with self._note_errors(f"failed to replay the blocks up to height {max(heights)}"):
-                chain = recovery.start_chain(heights=starts[: starts.index(start) + 1])
+                chain = recovery.start_chain(up_to=start)
                 # Stop before the first block that is itself damaged or missing.
                 last = min([max(heights), *(height - 1 for height in lost_blocks if height > chain.height)])
                 for bundle, execution in islice(recovery.replay(chain), last - chain.height):

@@ -55,8 +55,16 @@ WORLD_DB = "world.sqlite"
 """The file name of the world database in a data directory."""
 FORMAT = 2
 """The format version of the data directory, stored in the database's ``user_version``. Format 1 had no such file."""
+EXAMINED, EXAMINED_FIRST, EXAMINED_LAST = "examined", "examined_first", "examined_last"
+"""Keys in the ``facts`` table: the end of the first range of heights that ``KeptSnapshots`` has examined, and both ends
+of the second range."""
 _APPLICATION_ID = 0x61775732
-_EVENT_INDEX_TABLES = (
+# Earlier releases with the same format do not create these tables, and ignore them.
+_ADDED_TABLES = (
+    # Each blob of the kept snapshots, with the height of the latest one that has it. No manifest is shared, so every
+    # kept snapshot has at least one row.
+    "CREATE TABLE IF NOT EXISTS kept (hash BLOB PRIMARY KEY, height INTEGER NOT NULL) WITHOUT ROWID",
+    "CREATE INDEX IF NOT EXISTS kept_at ON kept (height)",
     # The event index, which finds blocks without reading them. For each block, it has a ``fingerprint`` of every event
     # name (``kinds``) and of every agent (``agents``). The two tables are separate, so that a search of the short rows
     # does not have to read the long ones. A block may have no entry.
@@ -64,7 +72,7 @@ _EVENT_INDEX_TABLES = (
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
 )
 _TABLES = (
-    *_EVENT_INDEX_TABLES,
+    *_ADDED_TABLES,
     "CREATE TABLE facts (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
     # The location of each blob: ``size`` bytes at offset ``start`` in the uncompressed content of a place.
     """CREATE TABLE blobs (
@@ -114,7 +122,11 @@ _INCONSISTENT_PLACES = (
     "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM content)",
     "SELECT place FROM content WHERE place NOT IN (SELECT place FROM shares)",
 )
-_DELETE_BLOB = "DELETE FROM blobs WHERE hash = ? AND NOT EXISTS (SELECT 1 FROM pinned WHERE hash = blobs.hash)"
+_DELETE_BLOB = """
+DELETE FROM blobs WHERE hash = ?
+AND NOT EXISTS (SELECT 1 FROM pinned WHERE hash = blobs.hash)
+AND NOT EXISTS (SELECT 1 FROM kept WHERE hash = blobs.hash)
+"""
 # An action can be in several blocks. Its first receipt is the valid one, in whichever order the blocks are stored. The
 # exception is a later success: a refused action of an unregistered actor keeps its nonce, and clients must not be told
 # that it failed once it has taken effect.
@@ -221,15 +233,17 @@ class WorldFile(SqliteFile):
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            # early format 2 files have no event index
-            if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'agents'"):
+            if not (self._has_table("agents") and self._has_table("kept")):
                 with self.transaction() as connection:
-                    for statement in _EVENT_INDEX_TABLES:
+                    for statement in _ADDED_TABLES:
                         connection.execute(statement)
             # With a connection of their own, reads do not wait while a write is being synced.
             with self._translate_errors():
                 self._reader = self._connect(timeout_seconds=0)
             self._checkpointed_version = self._data_version()
+
+    def _has_table(self, name: str) -> bool:
+        return bool(self._rows("SELECT 1 FROM sqlite_master WHERE name = ?", name))
 
     def _prepare(self) -> None:
         version = self._create_or_check(_TABLES, application_id=_APPLICATION_ID, version=FORMAT)
@@ -414,6 +428,10 @@ class WorldFile(SqliteFile):
         with self.transaction():
             for table in ("blocks", "receipts", "snapshots", "kinds", "agents"):
                 self._write(f"DELETE FROM {table} WHERE height > ?", [(height,)])  # noqa: S608
+            if previous := self.kept_before(height):  # it may share chunks with the later ones
+                self._write("UPDATE kept SET height = ? WHERE height > ?", [(previous, height)])
+            self._write("DELETE FROM kept WHERE height > ?", [(height,)])
+            self.forget_examined()
 
     # Facts (the node's own key-value metadata) and signed statements
 
@@ -561,19 +579,19 @@ class WorldFile(SqliteFile):
             yield from self._rows(f"{query} IN ({','.join('?' * len(batch))})", *batch)
 
     def delete(self, blob_hashes: Iterable[str]) -> int:
-        """Delete the given blobs, except for pinned ones, and return the number of deleted blobs."""
+        """Delete the given blobs, except for pinned and kept ones, and return the number of deleted blobs."""
         return self._write(_DELETE_BLOB, ((_key(item),) for item in blob_hashes))
 
     def delete_for_rewrite(self, blob_hashes: Iterable[str]) -> None:
         """Delete blobs even if they are pinned. The caller must store them again in the same transaction."""
         self._write("DELETE FROM blobs WHERE hash = ?", ((_key(item),) for item in blob_hashes))
 
-    def blobs(self) -> Iterator[BlobEntry]:
-        """Yield the content id and size of every blob, sorted by id.
+    def blobs(self, after: str = "") -> Iterator[BlobEntry]:
+        """Yield the content id and size of every blob with a greater id than ``after``, sorted by id.
 
         A blob that is stored or deleted during the iteration may or may not be included.
         """
-        last = b""
+        last = bytes.fromhex(after)
         while rows := self._rows(
             "SELECT hash, size FROM blobs WHERE hash > ? ORDER BY hash LIMIT ?", last, _QUERY_BATCH_SIZE
         ):
@@ -633,6 +651,15 @@ class WorldFile(SqliteFile):
         ((actions, refusals),) = self._rows(query, start, end)
         return actions, refusals
 
+    def block_bytes(self, start: int, end: int) -> int:
+        """Return the uncompressed size of the blocks from height ``start`` up to ``end``, exclusive, with results."""
+        query = (
+            "SELECT sizes FROM blocks JOIN blobs USING (hash) JOIN content USING (place) "
+            "WHERE height >= ? AND height < ?"
+        )
+        rows = self._rows(query, start, end)
+        return sum(int(size) for (sizes,) in rows for size in sizes.split() if size.isdecimal())
+
     def remove_block(self, height: int, action_ids: Iterable[str]) -> None:
         """Delete the index rows of the block at a height, but not its blobs.
 
@@ -681,7 +708,7 @@ class WorldFile(SqliteFile):
     def put_directory(self, row: DirectoryRow) -> None:
         """Record the membership directory of an epoch. Raises StateMismatch if the epoch has a different one."""
         with self.transaction():
-            existing = next((item for item in self.directories() if item.epoch == row.epoch), row)
+            existing = next(iter(self.directories(row.epoch)), row)
             if existing != row:
                 raise StateMismatch(
                     f"a different membership directory is already stored for epoch {row.epoch}",
@@ -690,9 +717,12 @@ class WorldFile(SqliteFile):
                 )
             self._write("INSERT OR IGNORE INTO directories VALUES (?, ?, ?)", [(row.epoch, _key(row.hash), row[2])])
 
-    def directories(self) -> list[DirectoryRow]:
-        """Return the rows of the membership directories that blocks have introduced since the genesis, oldest first."""
-        rows = self._rows("SELECT * FROM directories ORDER BY epoch")
+    def directories(self, epoch: int | None = None) -> list[DirectoryRow]:
+        """Return the rows of the membership directories after the genesis, oldest first, or only that of ``epoch``."""
+        if epoch is None:
+            rows = self._rows("SELECT * FROM directories ORDER BY epoch")
+        else:
+            rows = self._rows("SELECT * FROM directories WHERE epoch = ?", epoch)
         return [DirectoryRow(epoch, key.hex(), height) for epoch, key, height in rows]
 
     def put_snapshot(self, height: int, *, complete: bool = True) -> None:
@@ -700,7 +730,7 @@ class WorldFile(SqliteFile):
         self._write("INSERT OR REPLACE INTO snapshots VALUES (?, ?)", [(height, complete)])
 
     def snapshots(self, *, complete: bool = True) -> list[int]:
-        """Return the heights of the complete snapshots in ascending order, or the others with ``complete=False``."""
+        """Return the heights of the recent snapshots in ascending order, or with ``complete=False`` expired ones."""
         return [
             height for (height,) in self._rows("SELECT height FROM snapshots WHERE whole = ? ORDER BY height", complete)
         ]
@@ -708,6 +738,40 @@ class WorldFile(SqliteFile):
     def delete_snapshot_row(self, height: int) -> None:
         """Delete the row of a snapshot. The caller deletes its blobs."""
         self._write("DELETE FROM snapshots WHERE height = ?", [(height,)])
+
+    def snapshot_before(self, height: int) -> int:
+        """Return the height of the latest recent or kept snapshot at or below ``height``, or 0."""
+        ((recent,),) = self._rows("SELECT max(height) FROM snapshots WHERE whole AND height <= ?", height)
+        return max(recent or 0, self.kept_before(height))
+
+    def kept_before(self, height: int) -> int:
+        """Return the height of the latest kept snapshot at or below ``height``, or 0."""
+        if not self._has_table("kept"):  # a read-only database of an earlier release
+            return 0
+        return self._rows("SELECT max(height) FROM kept WHERE height <= ?", height)[0][0] or 0
+
+    def keep_blobs(self, height: int, blob_hashes: Iterable[str]) -> None:
+        """Record the manifest and chunks of a kept snapshot, which protects them from deletion."""
+        statement = "INSERT INTO kept VALUES (?, ?) ON CONFLICT (hash) DO UPDATE SET height = max(height, ?)"
+        self._write(statement, ((_key(item), height, height) for item in blob_hashes))
+
+    def release_blobs(self, blob_hashes: Iterable[str]) -> None:
+        """Undo ``keep_blobs``. The caller deletes the blobs."""
+        self._write("DELETE FROM kept WHERE hash = ?", ((_key(item),) for item in blob_hashes))
+
+    def kept_blobs(self, start: int, end: int, *, limit: int = -1) -> list[str]:
+        """Return the blobs whose latest kept snapshot is at a height from ``start`` up to ``end``, exclusive."""
+        rows = self._rows("SELECT hash FROM kept WHERE height >= ? AND height < ? LIMIT ?", start, end, limit)
+        return [key.hex() for (key,) in rows]
+
+    def kept_heights(self, blob_hashes: Iterable[str]) -> dict[str, int]:
+        """Return the height of the latest kept snapshot that has each blob. Other blobs are omitted."""
+        rows = self._rows_for_keys("SELECT hash, height FROM kept WHERE hash", map(_key, blob_hashes))
+        return {key.hex(): height for key, height in rows}
+
+    def forget_examined(self) -> None:
+        """Make the node look for missing kept snapshots again, once it has all blocks."""
+        self._write("DELETE FROM facts WHERE name = ?", [(EXAMINED,), (EXAMINED_FIRST,), (EXAMINED_LAST,)])
 
     # Pins
 
