@@ -19,11 +19,13 @@ from agentworld.values import reading
 from agentworld_client.build_warnings import issue_warnings
 from agentworld_client.util.extras import how_to_install
 from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.dataclass import dataclass
+from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, with_fuel_limit
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
-from agentworld_core.world.modules.views import MAX_VIEW_BYTES, VIEW_EVENT
+from agentworld_core.world.modules.views import MAX_VIEW_BYTES, MAX_VIEW_FUEL, VIEW_EVENT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 _MANIFEST = ModuleManifest(
@@ -33,8 +35,21 @@ _MANIFEST = ModuleManifest(
 """A manifest with the system limits, against which a rule's output is validated as a world would validate it."""
 
 
+@dataclass
+class Meter:
+    """A world's fuel limit, and the fuel of the most expensive call in MicroPython, if there has been a call."""
+
+    limit: int = DEFAULT_FUEL_LIMIT
+    peak: int | None = None
+
+
 def in_both(
-    rule: Callable[..., Any], given: dict[str, Any], world: StateReader, here: Callable[[], dict[str, Any]]
+    rule: Callable[..., Any],
+    given: dict[str, Any],
+    world: StateReader,
+    here: Callable[[], dict[str, Any]],
+    *,
+    meter: Meter | None = None,
 ) -> dict[str, Any]:
     """Run a rule in CPython by calling ``here``, check it against MicroPython, and return or raise its outcome.
 
@@ -49,7 +64,7 @@ def in_both(
     selector = None if module is None else module.selector_of(rule, given)
     if module is not None and selector is not None:
         call_input = {**given, "ctx": {"module_id": "rules", **given["ctx"], "rule": selector}}
-        sandboxed = _capture(lambda: module.call(call_input, world))
+        sandboxed = _capture(lambda: module.call(call_input, world, meter or Meter()))
         difference = _describe_difference(native, sandboxed, given)
         # The test may have patched the script's variables, which MicroPython does not see. Report a difference only if
         # a fresh copy of the script differs too.
@@ -109,11 +124,13 @@ class _LoadedScript:
         identities = [_identify(function) for _, function in subscriptions.get(kind, [])]
         return identities.index(_identify(rule)) if _identify(rule) in identities else None
 
-    def call(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:
+    def call(self, call_input: dict[str, Any], world: StateReader, meter: Meter) -> dict[str, Any]:
         """Call the script in MicroPython with decoded input, and return the decoded output. Raises CallFailed."""
         data = {name: part if name == "ctx" else encode_value(part) for name, part in call_input.items()}
-        encoded = self._scripts.call(self._memory, encode_value(data), world).output
-        output: Any = decode_value(encoded)
+        fuel = min(meter.limit, MAX_VIEW_FUEL) if _is_view_call(call_input) else meter.limit
+        result = self._scripts.call(self._memory, encode_value(data), world, fuel=fuel)
+        encoded, meter.peak = result.output, max(meter.peak or 0, result.fuel_used)
+        output: Any = decode_value(encoded, limit=len(encoded))
         if _is_view_call(call_input):
             if len(encoded) > MAX_VIEW_BYTES:
                 raise CallFailed("output_too_large", f"a view has at most {MAX_VIEW_BYTES} bytes")
@@ -122,7 +139,8 @@ class _LoadedScript:
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
         # This raises the error that a world would report.
         may_carry = isinstance(call_input["ctx"]["rule"], dict)
-        parse_output(_MANIFEST, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
+        manifest = with_fuel_limit(_MANIFEST, meter.limit, MAX_PROTOCOL_VERSION)
+        parse_output(manifest, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 
     def call_natively(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:
@@ -197,6 +215,8 @@ def _describe_difference(
             text = sandboxed.text or sandboxed.reason_code
             if sandboxed.text and sandboxed.reason_code == "out_of_fuel":  # the text is only the place
                 text = f"out_of_fuel: {text}"
+            if sandboxed.reason_code == "out_of_fuel" and not _is_view_call(call_input):
+                text += "; if the world has a higher fuel limit, pass it as fuel_limit"
         return "" if isinstance(native, BaseException) else f"it fails only in a world: {text}"
     if isinstance(native, BaseException):
         return f"it fails only in CPython: {type(native).__name__}: {native}"

@@ -17,6 +17,7 @@ from rich.console import Console
 from rich.text import Text
 
 from agentworld_cli.formats import Output
+from agentworld_client.fuel_advice import with_remedy
 from agentworld_client.util.clock import format_utc
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import AgentWorldError
@@ -104,7 +105,7 @@ def outcome_text(receipt: Mapping[str, Any]) -> str:
     """Describe the result of a committed action: "ok" with the modules' results, or the reason for its refusal."""
     results = [f"{module} returned {json.dumps(value)}" for module, value in receipt.get("results", {}).items()]
     refusal = f"{receipt['code']}: {receipt['message']}".removesuffix(": ")
-    return "; ".join(["ok", *results]) if receipt["ok"] else refusal
+    return "; ".join(["ok", *results]) if receipt["ok"] else with_remedy(refusal)
 
 
 def _cell(value: object) -> Text:

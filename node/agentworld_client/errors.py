@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from agentworld_client.credentials import NodeIdentityMismatch
+from agentworld_client.fuel_advice import correct_remedy
 from agentworld_client.links import split_link
 from agentworld_client.startup import Startup
 from agentworld_client.util.redaction import without_credentials
@@ -94,7 +95,7 @@ class ActionNotTaken(AgentWorldError):
     """An action was refused, either by the node or by the world's rules in a block. ``code`` gives the reason."""
 
     def __init__(self, code: str, message: str, *, remedy: str | None = None, reason: str | None = None):
-        super().__init__(message, remedy=remedy, reason=reason)
+        super().__init__(message, remedy=remedy or correct_remedy(message), reason=reason)
         self.code = code  # type: ignore[misc]  # set per instance
 
 

@@ -317,6 +317,19 @@ def _modules(value: object) -> tuple[ActiveModule, ...] | None:
 
 
 @dataclass(frozen=True, kw_only=True)
+class FuelUse:
+    """The fuel of the most expensive call of a module's active version in the last hour, and the limit of a call."""
+
+    module_id: str = _json_field(_text)
+    peak: int = _json_field(_number)
+    limit: int = _json_field(_number)
+
+
+def _fuel_uses(value: object) -> tuple[FuelUse, ...]:
+    return tuple(map(_parser_for(FuelUse), _items(value)))
+
+
+@dataclass(frozen=True, kw_only=True)
 class LastAlert:
     """An unresolved alert: the node that it concerns, its code, and the time when it was last raised."""
 
@@ -411,6 +424,8 @@ class NodeStatus:
     """Whether the node's next block raises the world's protocol version; 0.3.0 does not report it."""
     revoked_set_hash: str = _json_field(_hash, "revocations.set_hash")
     revoked: tuple[str, ...] = _json_field(_key_ids, "revocations.key_ids")
+    """The revoked keys. From protocol version 7, old ones are left out; ``revoked_count`` counts them too."""
+    revoked_count: int = _json_field(_number, "revocations.count")
     checkpoint_ms: int = _json_field(_number, "revocations.checkpoint_ms")
     """The time when the node last signed a summary (count and hash) of the revoked keys that it knows."""
     reconciliation: Reconciliation = _json_field(_parser_for(Reconciliation), "revocations.reconciliation")
@@ -477,6 +492,9 @@ class NodeStatus:
     """The size of the world's state, as counted toward its limit."""
     state_limit_bytes: int = _json_field(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
+    fuel_limit: int = _json_field(_number, "fuel.limit")
+    """The world's fuel limit; 0 if the node does not execute blocks, or runs version 0.4.0 or earlier."""
+    fuel_uses: tuple[FuelUse, ...] = _json_field(_fuel_uses, "fuel.modules")
     open_proposals: tuple[OpenProposal, ...] = _json_field(_proposals)
     modules: tuple[ActiveModule, ...] | None = _json_field(_modules)
     """The active modules; None if the node does not execute blocks, or runs version 0.2.0 or earlier."""

@@ -87,6 +87,10 @@ FAULT_TOLERANT = "FaultTolerant"
 #: only with `spec.gateway.tls`, `spec.gateway.access` or `spec.network.peers: Members`.
 ACCESS_APPLIED = "AccessApplied"
 
+#: World (True): The world has the limits in `spec.governance.fuelLimit` and `spec.governance.maxStateBytes`. The
+#: condition exists only with one of these fields.
+LIMITS_APPLIED = "LimitsApplied"
+
 #: World (True): The certificate in `spec.gateway.tls` is usable and not about to expire. The condition exists only with
 #: that field.
 CERTIFICATE_VALID = "CertificateValid"
@@ -497,7 +501,7 @@ BUILDING = "Building"
 #: Event: Warning.
 BUILD_FAILED = "BuildFailed"
 
-#: The module, or the change of an agent's key, is being uploaded, proposed, checked in a dry run, approved or applied.
+#: A module, an agent's key or a limit is being uploaded, proposed, checked in a dry run, approved or applied.
 #: It may also be in effect already, and have yet to reach the gateway that the message names.
 DEPLOYING = "Deploying"
 
@@ -513,7 +517,7 @@ APPROVAL_PENDING = "ApprovalPending"
 DRY_RUN_FAILED = "DryRunFailed"
 
 #: A holder of a governance key has rejected the proposal.
-#: Action: Change the source or the key, or set the annotation `agentworld.dev/reapply` to a new value.
+#: Action: Edit the source, key or limit, or set the annotation `agentworld.dev/reapply` to a new value.
 #: Event: Warning.
 PROPOSAL_REJECTED = "ProposalRejected"
 
@@ -522,8 +526,9 @@ PROPOSAL_REJECTED = "ProposalRejected"
 #: Event: Warning.
 DEPLOYMENT_REFUSED = "DeploymentRefused"
 
-#: A later proposal has changed the module or the agent's key. The change is kept, because it may answer an emergency.
-#: Action: Change the source or the key, or set the annotation `agentworld.dev/reapply` to a new value to overwrite it.
+#: A later proposal has changed the module, key or limit. The change is kept, because it may answer an emergency.
+#: Action: Edit the source, key or limit, or set the annotation `agentworld.dev/reapply` to a new value to
+#: overwrite it.
 #: Event: Warning.
 DRIFTED = "Drifted"
 
@@ -536,7 +541,8 @@ SOURCE_MISSING = "SourceMissing"
 #: Event: Warning.
 DUPLICATE_MODULE = "DuplicateModule"
 
-#: A WorldModule or AgentKey cannot be checked or applied, because its World is starting or does not commit blocks.
+#: A WorldModule, AgentKey or limit cannot be checked or applied, because its World is starting, waits for a protocol
+#: upgrade, or does not commit blocks.
 #: Action: If this persists, check the conditions of the World.
 WORLD_NOT_READY = "WorldNotReady"
 
@@ -569,7 +575,7 @@ AGENT_NOT_REGISTERED = "AgentNotRegistered"
 #: Event: Warning.
 DUPLICATE_AGENT_KEY = "DuplicateAgentKey"
 
-#: The protocol version of the world is too old for an AgentKey, so the agent's key keeps working.
+#: The protocol version of the world is too old for an AgentKey or a limit, so the previous key or limit stays.
 #: Action: Set `spec.governance.rules` of the World. See docs/operations/upgrades.md.
 #: Event: Warning.
 PROTOCOL_TOO_OLD = "ProtocolTooOld"

@@ -31,6 +31,7 @@ from agentworld_core.membership.parties import key_names, members_by_party, part
 from agentworld_core.membership.rotation import RefusedChange, is_idle
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
 from agentworld_core.planning.immutable_fields import (
+    GOVERNED_FIELDS,
     fields_overridden_by_genesis,
     ineffective_fields,
     modules_differ_from_genesis,
@@ -56,8 +57,6 @@ _HAD_QUORUM_REASONS = (
     reasons.RECONCILE_FAILED,
 )
 """The reasons of QuorumAvailable that imply that the world has had a quorum at some point."""
-
-_STATE_LIMIT_FIELD = "spec.genesis.maxStateBytes"
 
 
 def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
@@ -90,13 +89,12 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
         f"Validator {item.name} {path}" for item in topology.validators for path in ineffective_fields(item)
     ]
     overruled = listing(topology.overridden_fields, limit=20)
-    messages = []
-    if _STATE_LIMIT_FIELD in fixed_by_genesis:
-        fixed_by_genesis.remove(_STATE_LIMIT_FIELD)
-        messages.append(
-            f"{_STATE_LIMIT_FIELD} applies only to a new world (use `agentworld proposal state-limit` to change the"
-            " limit)"
-        )
+    messages = [
+        f"{initial} applies only to a new world (set {current} to change the limit)"
+        for initial, current in GOVERNED_FIELDS.items()
+        if initial in fixed_by_genesis
+    ]
+    fixed_by_genesis = [path for path in fixed_by_genesis if path not in GOVERNED_FIELDS]
     if fixed_by_genesis:
         messages.append(
             "these fields are fixed by the genesis, and changing them requires a new World:"

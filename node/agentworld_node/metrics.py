@@ -96,6 +96,11 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "Number of places at which the active version of a module has failed and has not worked since, by module",
     ),
+    "agentworld_call_fuel_peak": (
+        "gauge",
+        "Fuel of the most expensive call of the active version in the last hour, by module. Views are not counted",
+    ),
+    "agentworld_call_fuel_limit": ("gauge", "Fuel that one call may use, by module"),
     "agentworld_writer_step_downs_total": (
         "counter",
         "Total number of times that this node released the leader lease because it built blocks too slowly",

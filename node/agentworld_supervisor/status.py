@@ -13,6 +13,7 @@ from typing import Any
 from agentworld_client.startup import round_progress
 from agentworld_client.status import StorageSummary
 from agentworld_control import conditions as reasons
+from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.proposals.status import WARNING_CONDITIONS
 from agentworld_core.dataclass import dataclass
 
@@ -145,6 +146,12 @@ class AgentKeyState:
 _WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
 
 
+def _phase_of_limits(reason: str) -> str:
+    if reason in (*STALLED_REASONS, reasons.SUPERVISOR_FAILED):
+        return "Stalled"
+    return "Waiting" if reason in _WAITING_REASONS else "Progressing"
+
+
 def _common_fields(status: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that a ModuleState and an AgentKeyState take from a Kubernetes status."""
     conditions = {row["type"]: row for row in status["conditions"]}
@@ -256,9 +263,14 @@ class WorldState:
         return "players" in self.access
 
     def describe_resources(self, phase: str) -> list[str]:
-        """Return the reason and message of each WorldModule and AgentKey that is in this phase."""
+        """Return the reason and message of each WorldModule, AgentKey and unapplied limit in this phase."""
         modules = [str(module) for module in self.modules if module.phase == phase]
-        return modules + [str(key) for key in self.agent_keys if key.phase == phase]
+        return modules + [str(key) for key in self.agent_keys if key.phase == phase] + self.describe_limits(phase)
+
+    def describe_limits(self, *phases: str) -> list[str]:
+        """Return the reason and message of the condition LimitsApplied if it is False, and in one of these phases."""
+        rows = [row for row in self.conditions if (row["type"], row["status"]) == (reasons.LIMITS_APPLIED, "False")]
+        return [f"{row['reason']}: {row['message']}" for row in rows if _phase_of_limits(row["reason"]) in phases]
 
     def describe_unregistered(self) -> list[str]:
         """Return the message of each AgentKey that is in effect for an ID that no agent has registered."""
@@ -357,6 +369,8 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
             lines.append(f"{key.name} now signs with key {key.active_key_id}")
     lines += _revocation_lines(before, after)
     lines += _module_lines(before, after)
+    old_limits = before.describe_limits("Waiting", "Stalled")
+    lines += [line for line in after.describe_limits("Waiting", "Stalled") if line not in old_limits]
     lines += [str(key) for key in after.agent_keys if key.phase != "Progressing" and key not in before.agent_keys]
     lines += [warning for warning in after.describe_warnings() if warning not in before.describe_warnings()]
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]

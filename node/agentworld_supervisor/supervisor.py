@@ -51,6 +51,7 @@ from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.former_worlds import check_may_create, check_nothing_to_restore
 from agentworld_supervisor.genesis_modules import load_genesis_modules
 from agentworld_supervisor.instance import claim_instance, is_unclaimed_copy, renew_record
+from agentworld_supervisor.limits import LimitKeeper
 from agentworld_supervisor.lockfile import (
     SupervisorLock,
     SupervisorRecord,
@@ -109,9 +110,10 @@ class Supervisor:
         self._poller = StatusPoller(self._world_dir.folder)
         self._declared = DesiredState(())
         self._modules = ModuleDeployer(self._world_dir, lambda: self._declared)
+        self._limits = LimitKeeper(self._world_dir, lambda: self._declared)
         self._agent_keys = AgentKeyKeeper(self._world_dir, lambda: self._declared)
         self._directory: Directory | None = None
-        self._unknown_key_ids: tuple[str, ...] = ()
+        self._membership = MembershipResult()
         self._copy_warnings: list[str] = []
         self._next_copy_check_at = 0.0
         self._instance_renewed_at = time.monotonic()
@@ -285,7 +287,7 @@ class Supervisor:
         return applied
 
     def _with_resources(self, state: WorldState) -> WorldState:
-        return self._agent_keys.with_agent_keys(self._modules.with_modules(state))
+        return self._agent_keys.with_agent_keys(self._modules.with_modules(self._limits.with_limits(state)))
 
     def _merge(
         self, manifests: Sequence[LoadedManifest], *, prune: bool = False
@@ -448,6 +450,7 @@ class Supervisor:
                 await self._check_world_dir(fleet)
                 busy = await self._reconcile(reconciler, fleet)
                 self._agent_keys.start_pass(self.state)
+                self._limits.start_pass(self.state)
                 self._modules.start_pass(self.state)
                 self._on_state(self.state)
                 with contextlib.suppress(OSError):  # the reconcile reports a full disk
@@ -461,6 +464,7 @@ class Supervisor:
             with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
                 reconciler.save_reached_height()
             await self._agent_keys.close()
+            await self._limits.close()
             await self._modules.close()
             await fleet.stop()
             if self._lock.is_held():

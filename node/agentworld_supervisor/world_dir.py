@@ -5,6 +5,7 @@
     world.json                    the manifests that were last applied, with the sources of WorldModules
     deployments/<module>/         the build of a WorldModule, and the progress of its deployment
     deployments/agent-keys.json   the status of each AgentKey
+    deployments/limits.json       the progress of the limits that the World declares
     world.yaml, origin/           for a forked or shared world: its manifests for the user to edit, and the state
                                   and modules from which the genesis is built
     genesis.cbor                  the genesis, which is written once and never changed

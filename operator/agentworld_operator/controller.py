@@ -13,6 +13,7 @@ the reconciles that are due.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import random
 import time
@@ -36,7 +37,9 @@ from agentworld_operator.poller import Poller
 from agentworld_operator.queue import Priority, WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
+from agentworld_operator.reconcile.governed import RETRY_SECONDS
 from agentworld_operator.reconcile.ledger_access import LedgerAccess
+from agentworld_operator.reconcile.limits import reconcile_limits
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.report import report_failure
 from agentworld_operator.reconcile.world import FOLLOW_UP_SECONDS, reconcile_world
@@ -96,6 +99,7 @@ class Controller:
             "WorldModule", self._reconcile_modules, runner=runner, context=context, clock=clock
         )
         self.agent_keys = GovernedQueue("AgentKey", self._reconcile_keys, runner=runner, context=context, clock=clock)
+        self.limits = GovernedQueue("limit", self._reconcile_limits, runner=runner, context=context, clock=clock)
         self._known: dict[str, set[str]] = {}
         """The names of the queued Worlds that are not known to be deleted, by namespace, even on a standby."""
         self._postponed: dict[WorldKey, Priority] = {}
@@ -112,6 +116,7 @@ class Controller:
                 group.create_task(self.queue.run(self.reconcile, workers=workers, detach_seconds=detach_seconds))
                 group.create_task(self.modules.run())
                 group.create_task(self.agent_keys.run())
+                group.create_task(self.limits.run())
                 for scope in self.scopes.values():
                     group.create_task(scope.run(self._settings.relist_seconds))
                 group.create_task(self.poller.run())
@@ -344,12 +349,14 @@ class Controller:
         self.queue.add(key, delay=min(delays), priority=priority if is_follow_up else Priority.TIMER)
 
     def _queue_governed(self, key: WorldKey, world: ManagedWorld, priority: Priority, *, has_changed: bool) -> None:
-        """Queue the WorldModules and the AgentKeys of a World after its reconcile, unless nothing concerns them."""
+        """Queue the WorldModules, AgentKeys and limits of a World after its reconcile, unless nothing concerns them."""
         if has_changed or self._clock() >= world.modules_at:
             world.modules_at = self._clock() + MODULE_RESYNC_SECONDS
             self.modules.queue.add(key, priority=priority)
         if world.has_unsettled_keys or priority >= Priority.EDIT or self.caches.objects.has("AgentKey", key):
             self.agent_keys.queue.add(key, priority=priority)
+        if world.outcome is not None and world.outcome.has_limits:
+            self.limits.queue.add(key, priority=priority)
 
     def _ledger_of(self, key: WorldKey) -> LedgerAccess | None:
         world = self._managed.get(key)
@@ -369,6 +376,17 @@ class Controller:
         if outcome.is_settled:
             world.assigner = KeyAssigner()  # a later request may repeat a refused action
         return outcome.requeue_seconds
+
+    async def _reconcile_limits(self, context: Context, key: WorldKey) -> float | None:
+        world = self._managed.get(key)
+        if world is None:
+            return None
+        before, context = dict(world.context.limits), dataclasses.replace(context, limits=world.context.limits)
+        status = await reconcile_limits(context, key.namespace, world_name=key.name, access=self._ledger_of(key))
+        if context.limits != before:
+            # The delay prevents a busy loop if an error has another text each time.
+            self.queue.add(key, delay=FOLLOW_UP_SECONDS, priority=Priority.TIMER)
+        return None if status is None or status.is_settled else RETRY_SECONDS
 
     # Probes and metrics
 

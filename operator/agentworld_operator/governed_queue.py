@@ -1,4 +1,4 @@
-"""Schedule the reconciles of WorldModules or of AgentKeys, which take effect through proposals.
+"""Schedule the reconciles of WorldModules, of AgentKeys or of a World's limits, which take effect through proposals.
 
 Each kind has its own queue and workers. A deployment waits for blocks, and must never delay a World's pods or keys, or
 the ban of an agent.

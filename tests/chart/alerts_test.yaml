@@ -61,6 +61,8 @@ tests:
       - {series: 'agentworld_storage_locked{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 1x30 0x70}
       - {series: 'agentworld_state_bytes{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 80x100}
       - {series: 'agentworld_state_limit_bytes{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 100x30 200x70}
+      - {series: 'agentworld_call_fuel_peak{namespace="a",agentworld_dev_world="w",pod="w-0",module="m"}', values: 51x100}
+      - {series: 'agentworld_call_fuel_limit{namespace="a",agentworld_dev_world="w",pod="w-0",module="m"}', values: 100x30 102x70}
       - {series: 'agentworld_revoked_keys{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 3x100}
       - {series: 'agentworld_revoked_keys{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 2x30 3x70}
       - {series: 'agentworld_dead_letters{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 4x30 0x70}
@@ -84,6 +86,7 @@ tests:
           - {labels: '{alertname="NodeBehind", agentworld_dev_world="w", pod="w-3"}', value: 1}
           - {labels: '{alertname="NodeStorageFull", agentworld_dev_world="w", pod="w-1"}', value: 1}
           - {labels: '{alertname="NodeStorageLocked", agentworld_dev_world="w", pod="w-2"}', value: 1}
+          - {labels: '{alertname="FuelUseHigh", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="WorldStateNearlyFull", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="RevocationUnconfirmed", agentworld_dev_world="w", pod="w-1"}', value: 1}
           - {labels: '{alertname="ActionsExpire", agentworld_dev_world="w", pod="g"}', value: 1}

@@ -333,7 +333,21 @@ groups:
             {{ $value | humanizePercentage }} of its size limit.
           description: >-
             Actions that would exceed the limit are refused. Give the nodes more memory and increase the limit with
-            `agentworld proposal state-limit`, or delete data that is no longer needed.
+            spec.governance.maxStateBytes, or delete data that is no longer needed.
+
+      - alert: FuelUseHigh
+        expr: >-
+          max by (namespace, agentworld_dev_world, module) (agentworld_call_fuel_peak / agentworld_call_fuel_limit)
+          > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A call of module {{ $labels.module }} in World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }}
+            has used {{ $value | humanizePercentage }} of its fuel.
+          description: >-
+            A call that exceeds the limit fails. Do less in one call, or raise spec.governance.fuelLimit of the World.
+            For a compiled module that declares a lower limit, raise max_gas in its manifest.
 
       - alert: ConflictingVotes
         # Nodes keep proofs permanently, so alert only on proofs that appeared in the last day. The range keeps an

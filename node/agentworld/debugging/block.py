@@ -27,6 +27,7 @@ from agentworld_core.world.events import ACTION_REJECTED
 from agentworld_core.world.kernel import StepInput, StepRun
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.capacity import open_draft
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_core.world.state import Meta, Record
@@ -148,10 +149,18 @@ class _Replay:
             traceback=observer.traceback,
             error=observer.error,
             notes=tuple(dict.fromkeys([*notes, *observer.notes])),
+            fuel=self._fuel_of(trial),
         )
         rerun = replace(rerun, exercised=any(file.module_id in called or not rerun.same for file in rerun.files))
         # Rules can also subscribe to other events at the start of a block, such as the expiry of an effect.
         return rerun if action or trigger.kind == STEP_BEAT or called or rerun.exercised else None
+
+    def _fuel_of(self, run: StepRun) -> dict[str, tuple[int, int]]:
+        table = open_table(self._installed)
+        if table is None or run.modules is None:
+            return {}
+        limits = {module.module_id: module.limits.max_gas for module in table.modules}
+        return {module_id: (used, limits[module_id]) for module_id, used in run.modules.peak_fuel.items()}
 
     def _calls_rules(self, state: Tree, action: ActionEnvelope | None) -> bool:
         """Return whether any module is called. Finding out costs far less than migrating a table."""

@@ -75,7 +75,8 @@ class Rerun:
     A beat has the kind ``step.beat``, and an empty ``action_id`` and ``actor``. ``prints`` is the text that the local
     files have printed. ``error`` is their first exception, for ``pdb.post_mortem``, and ``traceback`` has the text of
     all. ``notes`` are remarks for the reader, for example that no rule was called. ``exercised`` tells whether a
-    local file was called or has changed the outcome.
+    local file was called or has changed the outcome. ``fuel`` has, by module id, the fuel of the most expensive call in
+    the new run, and the limit of a call at that height.
     """
 
     height: int
@@ -92,6 +93,7 @@ class Rerun:
     error: BaseException | None = field(default=None, compare=False)
     notes: tuple[str, ...] = ()
     exercised: bool = False
+    fuel: Mapping[str, tuple[int, int]] = field(default_factory=dict, compare=False)
 
     @property
     def differences(self) -> tuple[str, ...]:
@@ -118,6 +120,7 @@ class Rerun:
             "recorded": self.recorded.as_dict(),
             "outcome": self.outcome.as_dict(),
             "notes": list(self.notes),
+            "fuel": [{"module_id": name, "used": used, "limit": limit} for name, (used, limit) in self.fuel.items()],
         }
 
 

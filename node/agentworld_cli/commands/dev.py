@@ -115,6 +115,8 @@ async def dev(
     active. A world that this command starts stops when the command exits, and resumes on the next run. Repeated events
     are counted and summarized every ten seconds.
 
+    --fuel-limit also changes an existing development world, and upgrades its protocol version if necessary.
+
     Keys: space pauses and resumes the world, s runs one step, and + and - change the speed.
 
     Examples:
@@ -149,6 +151,7 @@ async def dev(
             session.print_events(everything=everything or output is Output.json, quiet=quiet),
             session.prints.show(everything=everything or output is Output.json, quiet=quiet),
             session.print_repeat_counts(),
+            session.fuel.warn(),
         ]
         if output is not Output.json:
             jobs.append(handle_time_keys(address, world_outlives=not world_task))

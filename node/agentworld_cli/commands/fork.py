@@ -155,7 +155,7 @@ def _describe_limits(lowered: dict[str, int], old_fuel_limit: int) -> list[tuple
         text = (
             f"{lowered['fuelLimit']}, the default on nodes, while the in-process world had {old_fuel_limit}. "
             f"One call can change {MAX_ROWS} rows and emit {SYSTEM_LIMITS.max_emits} events; if the rules need more, "
-            "fork with --fuel-limit"
+            "fork with --fuel-limit, or run `agentworld proposal fuel-limit` later"
         )
         pairs.append(("fuel limit", text))
     if "maxStateBytes" in lowered:

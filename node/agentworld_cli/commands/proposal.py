@@ -38,14 +38,16 @@ from agentworld_client.governance import (
 from agentworld_client.json_format import document as json_document
 from agentworld_client.proposal_diff import changes_for_clients, describe_key_changes
 from agentworld_client.util.input_files import decode_argument
+from agentworld_client.world_limits import FUEL, STATE, Limit
 from agentworld_core.errors import InvalidField, Unauthorized, Unsupported
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
-from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
+from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
+from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
 from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, ProposalRecord
-from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
+from agentworld_core.world.state import RulesRecord
 
 proposal_app = command_group(
     "proposal",
@@ -93,15 +95,38 @@ async def propose_state_limit(
     if quantity is None or not is_valid_limit(int(quantity)):
         message = f"must be from {MIN_STATE_LIMIT} to {MAX_STATE_LIMIT} bytes"
         raise InvalidField(message, field="SIZE", value=size, remedy="use a quantity such as 256Mi or 1Gi")
+    return await _propose_limit(STATE, int(quantity), key=key, agent=agent, gateway=gateway)
+
+
+@command(proposal_app, "fuel-limit")
+async def propose_fuel_limit(
+    fuel: Annotated[
+        int, typer.Argument(metavar="FUEL", min=MIN_FUEL_LIMIT, max=MAX_FUEL_LIMIT, help="The fuel for one call.")
+    ],
+    *,
+    key: GovernanceKey = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Propose a new fuel limit, the computation budget for one call of a rule.
+
+    The default is 10000000. A block gets 20 times the limit, and every node must be able to execute it. Nothing changes
+    until the proposal has passed a dry run and is approved and applied.
+
+    Examples:
+        agentworld proposal fuel-limit 50000000
+    """
+    return await _propose_limit(FUEL, fuel, key=key, agent=agent, gateway=gateway)
+
+
+async def _propose_limit(limit: Limit, value: int, *, key: GovernanceKey, agent: AgentOption, gateway: str) -> Answer:
     async with GatewayClient(gateway) as client:
         version = (await read_record(client, RulesRecord) or RulesRecord()).number
-    if version < BOUNDED_STATE:
-        raise Unsupported(
-            f"this world has protocol version {version}, which has no maximum state size",
-            remedy=f"set spec.governance.rules to {BOUNDED_STATE} in the World first",
-        )
+    if version < limit.version:
+        remedy = f"set spec.governance.rules to {limit.version} in the World first"
+        raise Unsupported(limit.describe_too_old(version), remedy=remedy)
     async with open_governor(gateway, key, agent) as governor:
-        number = await governor.propose({"patch": [{"set": {"path": [LIMIT_KEY], "value": int(quantity)}}]})
+        number = await governor.propose(limit.build_changes(value))
     return proposed_answer({"proposal": number}, key, gateway)
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from agentworld.debugging.results import LocalFile, Outcome, Rerun
 from agentworld_cli.formats import print_line
 from agentworld_cli.output import format_time, print_pairs, value_text
+from agentworld_client.fuel_advice import describe_use, with_remedy
 from agentworld_client.json_format import document
 from agentworld_core.terminal import printable
 
@@ -34,6 +35,7 @@ def print_rerun(run: Rerun) -> None:
     for file in run.files:
         place = f" at block {run.height}" if file.status == "edited" else ""
         inputs.append(("file", describe_file(file) + place))
+    inputs += [("fuel", f"{describe_use(*fuel)} in a call of {module_id}") for module_id, fuel in run.fuel.items()]
     _print_section(_describe_call(run), [*inputs, *(("note", note) for note in run.notes)])
     print_line("")
     if run.same:
@@ -83,10 +85,10 @@ def _describe_outcome(outcome: Outcome) -> list[_Line]:
     else:
         returned = [f"{module} returned {_format_json(value)}" for module, value in outcome.results.items()]
         result = "; ".join(["ok" if outcome.ok else "a rule failed", *returned])
-    lines = [("result", result)]
+    lines = [("result", with_remedy(result))]
     for module, code, text in outcome.failures:
         if not text or text not in result:
-            lines.append(("failure", f"{module}: {text or code}"))
+            lines.append(("failure", f"{module}: {with_remedy(text) or code}"))
     lines += [("event", f"{kind} {_format_json(payload)}") for kind, payload in outcome.events]
     for key, values in outcome.changes.items():
         before, after = (_ABSENT if value is None else value for value in values)

@@ -10,6 +10,7 @@ from rich.text import Text
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.output import console, value_text
 from agentworld_client.event_text import format_event
+from agentworld_client.fuel_advice import with_remedy
 
 MAX_VALUE_LENGTH = 100
 _UNTRUNCATED_FIELDS = ("detail", "reason", "report")
@@ -44,7 +45,7 @@ def problem_key(event: Mapping[str, Any]) -> str | None:
 
 def event_line(event: Mapping[str, Any]) -> str:
     """Format an event as one line: a sentence if its kind has a template, and otherwise the kind and the payload."""
-    text = format_event(event["kind"], event["payload"], _field_text)
+    text = with_remedy(format_event(event["kind"], event["payload"], _field_text))
     # Remove the colon before an empty reason. Escape line breaks, so that a message cannot imitate the next event.
     return text.replace(":  (", " (").removesuffix(": ").replace("\n", r"\n")
 

@@ -21,6 +21,7 @@ from rich.text import Text
 
 from agentworld_cli.dev.event_lines import is_failure, print_message, problem_key, styled_event
 from agentworld_cli.dev.failures import FailureHints
+from agentworld_cli.dev.fuel import DevFuel
 from agentworld_cli.dev.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_cli.dev.log_throttle import LineThrottle
 from agentworld_cli.dev.migrations import MigrationReports
@@ -28,7 +29,6 @@ from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.prints import PrintWorker, RulePrints
 from agentworld_cli.dev.script_hints import find_example_action, initial_state_fingerprint
 from agentworld_cli.formats import Output
-from agentworld_cli.genesis_options import check_genesis_options
 from agentworld_cli.governance.keys import governance_signers
 from agentworld_cli.local_worlds import (
     world_dir_for_gateway,
@@ -93,12 +93,13 @@ async def open_session(
     changes no module that came from elsewhere.
 
     Raises Unauthorized unless a single governance key on this machine can change the world's rules, and InvalidField if
-    the world does not have the given ``seed`` or ``fuel_limit``.
+    the world does not have the given ``seed``, or cannot be given the ``fuel_limit``.
     """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
-        remedy = "pass --fresh to start over, or keep the development world's state with `agentworld fork`"
-        check_genesis_options(genesis.parameters, seed, fuel_limit, remedy=remedy)
+        if seed not in (None, genesis.parameters.random_seed):
+            remedy = "pass --fresh to start over, or keep the development world's state with `agentworld fork`"
+            raise InvalidField("the world was created with another value", field="--seed", value=seed, remedy=remedy)
         dev_world_hint = "omit --gateway to use a development world"
         world_dir = world_dir_for_gateway(gateway)
         if world_dir is None:
@@ -116,7 +117,10 @@ async def open_session(
             for helper in create_helpers(signer, DEV_AGENT_PREFIX)
         ]
         origins = Origins(world_dir, gateway, is_own_world=world_dir == own_dir, is_named=is_named)
-        yield DevSession(client, gateway, agents, output, origins=origins)
+        fuel = DevFuel(client, output, own_dir=own_dir if world_dir == own_dir else None)
+        if fuel_limit is not None:
+            await fuel.set_limit(fuel_limit)
+        yield DevSession(client, gateway, agents, output, origins=origins, fuel=fuel)
 
 
 class WatchedFile:
@@ -143,7 +147,14 @@ class DevSession:
     """Activates the rules in the watched files whenever they are saved, and prints the resulting events."""
 
     def __init__(
-        self, client: GatewayClient, gateway: str, agents: Sequence[Agent], output: Output, *, origins: Origins
+        self,
+        client: GatewayClient,
+        gateway: str,
+        agents: Sequence[Agent],
+        output: Output,
+        *,
+        origins: Origins,
+        fuel: DevFuel,
     ):
         self._client = client
         self._origins = origins
@@ -159,6 +170,7 @@ class DevSession:
         self._reported_tables: set[tuple[str, str]] = set()
         self._failure_hints = FailureHints(client, gateway)
         self._migrations = MigrationReports(client, output, world_dir=origins.folder)
+        self.fuel = fuel
         self.prints = RulePrints(PrintWorker(gateway), output)
 
     async def watch(self, sources: Sequence[WatchedFile], *, prune: bool) -> None:
@@ -238,6 +250,7 @@ class DevSession:
         rule failures are printed.
         """
         async for block in self._client.events(patience=math.inf):
+            self.fuel.has_new_block.set()
             self.prints.add_block(block, quiet=quiet)
             for event in block["events"]:
                 if self._is_relevant(event) and (is_failure(event) or not quiet):
@@ -266,7 +279,7 @@ class DevSession:
             return
         self._has_explained_fuel = True
         logs = f"{shlex.quote(str(world_dir))}/nodes/*/log"
-        message = f"to see the line: grep 'out of fuel' {logs}\nfor more fuel: --fuel-limit FUEL --fresh to start over"
+        message = f"to see the line: grep 'out of fuel' {logs}\nfor more fuel: {self.fuel.how_to_raise}"
         console.print(message, style="dim", markup=False)
 
     def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:

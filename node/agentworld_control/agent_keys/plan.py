@@ -25,6 +25,7 @@ from agentworld_control.proposals.plan import (
     describe_open_limit,
     dry_run_errors,
     dry_run_warning,
+    has_our_signature,
     is_ours,
     is_vetoed,
     supersede,
@@ -213,8 +214,7 @@ class _Planner:
         return is_ours(proposal, self._view, helpers=self._helpers, prefix=HELPER_PREFIX)
 
     def _has_our_signature(self, proposal: Proposal) -> bool:
-        approvers = [item["approver"] for item in proposal.record.approvals]
-        return self._is_ours(proposal) or any(helper.agent_id in approvers for helper in self._helpers)
+        return has_our_signature(proposal, self._view, helpers=self._helpers, prefix=HELPER_PREFIX)
 
 
 def _entries(proposal: Proposal) -> _Entries:

@@ -23,6 +23,7 @@ from agentworld_core.messages import Genesis, manifest_of, split_modules
 MODULE_CONDITIONS = (reasons.RULES_FAILING, reasons.SECRETS_EXPOSED)
 MAX_DESCRIBED_FAILURES = 4
 _FAILURE_REMEDY = "Correct the rules; `agentworld events module.call_failed` shows the full errors"
+_FUEL_REMEDY = "If a rule only needs more fuel, raise spec.governance.fuelLimit of the World"
 _VIEW_REMEDY = "The log of a gateway has the full error of a view"
 
 
@@ -71,6 +72,8 @@ def describe_failures(modules: Iterable[ActiveModule]) -> str:
     if others := [module.module_id for module in failing[MAX_DESCRIBED_FAILURES:]]:
         parts.append(f"Rules also fail in {listing(others)}")
     parts.append(_FAILURE_REMEDY)
+    if any(rule.code == "out_of_fuel" and rule.trigger != "view" for item in failing for rule in item.failing_rules):
+        parts.append(_FUEL_REMEDY)
     if any(rule.trigger == "view" for module in failing for rule in module.failing_rules):
         parts.append(_VIEW_REMEDY)
     return ". ".join(parts)

@@ -70,6 +70,13 @@ def is_ours(proposal: Proposal, view: GovernanceView, *, helpers: Sequence[Helpe
     return key_id not in view.governance.key_ids or any(helper.key_id == key_id for helper in helpers)
 
 
+def has_our_signature(proposal: Proposal, view: GovernanceView, *, helpers: Sequence[Helper], prefix: str) -> bool:
+    """Return whether one of our helpers has created or approved a proposal."""
+    approvers = [item["approver"] for item in proposal.record.approvals]
+    has_approved = any(helper.agent_id in approvers for helper in helpers)
+    return has_approved or is_ours(proposal, view, helpers=helpers, prefix=prefix)
+
+
 def supersede(proposal: Proposal, helper: Helper) -> Action:
     """Return the action that closes a proposal which is no longer needed."""
     return Action(helper, PROPOSAL_REJECT, {"proposal": proposal.number, "reason": SUPERSEDED})

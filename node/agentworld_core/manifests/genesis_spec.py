@@ -130,7 +130,7 @@ class GenesisSpec:
     #: maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit with the error newer_format.
     rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
-    #: as much memory. Use `agentworld proposal state-limit` to change the limit of a running world. Requires protocol
+    #: as much memory. Use spec.governance.maxStateBytes to change the limit of a running world. Requires protocol
     #: version 4 or later.
     max_state_bytes: Annotated[int | None, _state_limit, GenesisParameter("max_state_bytes")] = None
     #: Seed of the rules' random numbers, for reproducible experiments. The numbers then depend only on the seed and on
@@ -139,7 +139,7 @@ class GenesisSpec:
     random_seed: Annotated[str | None, redacted(text(MAX_SEED_CHARACTERS)), GenesisParameter("random_seed")] = None
     #: Fuel (computation budget) for one call of a Python rule, or of a module that declares the highest max_gas.
     #: Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as much, and every validator must
-    #: be able to execute it. Requires protocol version 4 or later.
+    #: be able to execute it. Use spec.governance.fuelLimit for a running world. Requires protocol version 4 or later.
     fuel_limit: Annotated[int | None, integer(MIN_FUEL_LIMIT, MAX_FUEL_LIMIT), GenesisParameter("fuel_limit")] = None
     #: Has no effect. Use spec.parameters of a WorldModule instead. An initialized World must keep the value, because
     #: its genesis is immutable.

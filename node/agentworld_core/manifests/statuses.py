@@ -397,6 +397,8 @@ class WorldStatus:
     revoked_keys: Count = None  #: Total number of revoked keys.
     #: Ids of the active modules that neither a WorldModule nor the genesis declares. At most 64 are listed.
     undeclared_modules: Annotated[tuple[str, ...], items(text(256), 64)] = ()
+    #: Internal record of the proposals for the limits in spec.governance.
+    limits_checkpoint: Annotated[str, text(4096)] = ""
     #: Result of the latest revocation reconciliation, which compares the validators' lists of revoked keys. Its times
     #: are updated only when another part of the status changes; `agentworld revocations status` shows the current
     #: times.

@@ -50,6 +50,8 @@ from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, MAX_BATCH_BYTES, MIN_BATCH_BYTES
 from agentworld_core.ordering.lease import LeaseTimings
+from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
+from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
 # libp2p is enabled by default in worlds whose genesis has this protocol version or a lower one.
@@ -600,6 +602,12 @@ class GovernanceSpec:
     #: cannot be undone. If omitted, the world keeps its version. A party of a shared world checks only its own
     #: validators, and signs the upgrade, which needs as many parties as a membership change.
     rules: Annotated[int | None, integer(ORDERED_NONCES, MAX_PROTOCOL_VERSION)] = None
+    #: Fuel for one call of a rule, which is set through a proposal; see the condition LimitsApplied. If omitted, the
+    #: world keeps its limit. Requires protocol version 7 or later.
+    fuel_limit: Annotated[int | None, integer(MIN_FUEL_LIMIT, MAX_FUEL_LIMIT)] = None
+    #: Size limit of the state in bytes, which is set like fuelLimit. Nodes need about four times as much memory.
+    #: Requires protocol version 4 or later.
+    max_state_bytes: Annotated[int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT)] = None
 
     def __post_init__(self) -> None:
         max_threshold = max(len(self.keys), 1)
@@ -700,7 +708,7 @@ class WorldSpec:
             " && oldSelf.status.conditions.exists(c, c.type == 'Initialized' && c.status == 'True'))))"
             " || self.{path} == oldSelf.{path}",
             "genesis cannot be changed once the world is initialized, because every block depends on it: change modules"
-            " through proposals, or create a new World instead",
+            " through proposals, set fuelLimit and maxStateBytes in spec.governance, or create a new World instead",
         ),
     ] = GenesisSpec()
     #: Join a shared world, which several parties run together, instead of creating a genesis. The name of this resource

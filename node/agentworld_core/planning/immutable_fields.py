@@ -16,6 +16,8 @@ from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 
+GOVERNED_FIELDS = {f"spec.genesis.{name}": f"spec.governance.{name}" for name in ("fuelLimit", "maxStateBytes")}
+"""The initial limits of a world, each with the field that changes the limit later."""
 _JOINTLY_DECIDED_FIELDS = ("spec.consensus.faultModel", "spec.governance.threshold")
 """The fields that the parties of a shared world decide jointly. They have no effect in the manifest of one party."""
 
@@ -43,12 +45,14 @@ def check_change(
             remedy = f"keep {old_values[path]} or increase it"
             violations.append(InvalidField("a volume cannot shrink", field=path, value=new_values[path], remedy=remedy))
     if settled and any(path.startswith("spec.genesis") for path in new_values):
+        alternative = "change modules through proposals (`agentworld module publish`), or create a new World"
+        if limits := [current for initial, current in GOVERNED_FIELDS.items() if initial in new_values]:
+            alternative = f"set {' and '.join(limits)}"
         violations.append(
             InvalidField(
                 "genesis cannot be changed once the world is initialized, because every block depends on it",
                 field="spec.genesis",
-                remedy="revert the edit and change modules through proposals (`agentworld module publish`), or create"
-                " a new World instead",
+                remedy=f"revert the edit and {alternative} instead",
             )
         )
     if (

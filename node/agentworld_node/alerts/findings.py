@@ -15,6 +15,7 @@ import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 
+from agentworld_client.fuel_advice import RAISE_IN_WORLD, describe_high_use, is_near_limit
 from agentworld_client.util.certificates import EXPIRING_SOON
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.rules import CRITICAL, WARN, Finding, OpenAlert, Subject, comparison_findings
@@ -25,6 +26,7 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
 from agentworld_core.world.modules.capacity import size_warning, state_limit, state_size
+from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_node.access_file import AccessFile
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.consensus.omissions import OmissionExchange
@@ -122,6 +124,12 @@ class FaultFinder:
         tree = self.ledger.chain.tree
         if warning := size_warning(state_size(tree), state_limit(tree)):
             yield self._ongoing_finding(world_id, "state_nearly_full", WARN, warning)
+        if high := [use for use in self.ledger.fuel_uses if is_near_limit(use.peak, use.limit)]:
+            use = max(high, key=lambda use: use.peak / max(use.limit, 1))
+            warning = describe_high_use(
+                use.module_id, use.peak, limit=use.limit, world_limit=fuel_limit_of(tree), how_to_raise=RAISE_IN_WORLD
+            )
+            yield self._ongoing_finding(world_id, "fuel_use_high", WARN, warning)
         yield from self._certificate_findings()
         yield from self._comparison_findings(spec, open_alerts)
 

@@ -30,6 +30,7 @@ from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
 from agentworld_core.slow_links import Link
 from agentworld_core.world.modules.capacity import state_limit, state_size
+from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
@@ -132,6 +133,8 @@ class StatusReporter:
             bucket_other_worlds=node.bucket.other_worlds,
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
+            fuel_limit=fuel_limit_of(chain.tree) if ledger.executes else 0,
+            fuel_uses=ledger.fuel_uses,
             open_proposals=self._open_proposals.read(chain.tree),
             modules=self._active_modules() if ledger.executes else None,
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
@@ -342,6 +345,12 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
     node.metrics.table("agentworld_rule_failures_total", "module", lambda: ledger.failing_rules.totals)
     node.metrics.table("agentworld_failing_rules", "module", lambda: _count_failing_rules(node))
+    node.metrics.table(
+        "agentworld_call_fuel_peak", "module", lambda: {use.module_id: use.peak for use in ledger.fuel_uses}
+    )
+    node.metrics.table(
+        "agentworld_call_fuel_limit", "module", lambda: {use.module_id: use.limit for use in ledger.fuel_uses}
+    )
     node.metrics.table("agentworld_network_total", "name", node.network.counters)
     node.metrics.table("agentworld_peer_round_trip_seconds", "member", lambda: _round_trip_seconds(node))
     node.metrics.table("agentworld_peer_undelivered_bytes", "member", lambda: _undelivered_bytes(node))

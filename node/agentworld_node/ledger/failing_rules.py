@@ -19,6 +19,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, cast
 
 from agentworld_client.description import description_of
+from agentworld_client.fuel_advice import with_remedy
 from agentworld_client.status import ActiveModule, FailingRule
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.dataclass import dataclass
@@ -260,7 +261,7 @@ def _find_failures(
             trigger, subject, beat = EVENT, kinds_of(event)[-1], 0
         # A block cannot record the line at which a call ran out of fuel, because it depends on the engine.
         text = execution.failure_places.get((payload["trace_id"], payload["detail"]), payload["detail"])
-        remedy = " ".join(payload["detail"].split()) if payload["code"] == "out_of_fuel" else ""
+        remedy = with_remedy(" ".join(payload["detail"].split())) if payload["code"] == "out_of_fuel" else ""
         latest[payload["module_id"], parse_failure(trigger, payload["code"], text)] = subject, beat, remedy
     # A node that catches up must not take old failures for new ones, and a sped-up world is ahead of the clock.
     time_ms = min(bundle.block.timestamp_ms, unix_ms())

@@ -28,6 +28,8 @@ from typing import Any
 
 from agentworld_client.events import EventKeys
 from agentworld_client.json_format import lazy_events_document
+from agentworld_client.status import FuelUse
+from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import exhaustion_error
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import array_head, decode, encode
@@ -84,6 +86,7 @@ from agentworld_node.ledger.blocks import (
 )
 from agentworld_node.ledger.data_dir import DataDir
 from agentworld_node.ledger.failing_rules import FailingRules
+from agentworld_node.ledger.fuel_peaks import FuelPeaks
 from agentworld_node.ledger.persistence import Persistence
 from agentworld_node.ledger.records import (
     EVIDENCE,
@@ -159,6 +162,7 @@ class Ledger:
         self._is_verified = is_verified
         self._stored_failures: str = data_dir.world.fact(FAILING_RULES) or "[]"
         self.failing_rules = FailingRules(self._stored_failures)
+        self.fuel_peaks = FuelPeaks()
         self.backup_scan: str = data_dir.world.fact(BACKUP_SCAN) or ""
         """The result of the last scan of the bucket, as ``ScanRecord`` encodes it."""
         self.backup_standing: str = data_dir.world.fact(BACKUP_STANDING) or ""
@@ -280,6 +284,11 @@ class Ledger:
         At any other height, the chain is returned unchanged.
         """
         return with_rekey(chain, self._rekey[1]) if self._rekey and chain.height == self._rekey[0] else chain
+
+    @property
+    def fuel_uses(self) -> tuple[FuelUse, ...]:
+        """The most expensive recent call of each active module."""
+        return self.fuel_peaks.report(self.chain.tree, now_ms=unix_ms()) if self.executes else ()
 
     @property
     def height(self) -> int:
@@ -912,6 +921,9 @@ class Ledger:
             chain = self._with_scheduled_rekey(execution.chain_after(bundle.block))
             is_small = len(bundle.batch.actions) <= SMALL_BLOCK_ACTIONS and bundle.block.snapshot_ref is None
             self.failing_rules.record_block(bundle, execution)
+            # A node that catches up must not take old calls for new ones, and a sped-up world is ahead of the clock.
+            time_ms = min(bundle.block.timestamp_ms, unix_ms())
+            self.fuel_peaks.record(self.chain.tree, execution.peak_fuel, time_ms=time_ms)
             await self.persistence.write(
                 partial(self._store_block, bundle, execution, failures=self.failing_rules.encoded), is_small=is_small
             )

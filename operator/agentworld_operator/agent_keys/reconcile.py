@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Sequence
 
@@ -18,26 +19,24 @@ from agentworld_control.agent_keys.status import (
 )
 from agentworld_control.proposals.serving import GatewayHeights, GatewayWait, wait_for_gateways, was_served
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked
-from agentworld_control.proposals.step import run_step, waiting_for_quorum
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.manifests.resources import AgentKey, World, parse_manifest
+from agentworld_core.manifests.resources import AgentKey, parse_manifest
 from agentworld_core.manifests.statuses import AgentKeyStatus
-from agentworld_operator.errors import KubernetesError, WriteBlocked, describe_error
+from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, proposal_events
 from agentworld_operator.reconcile.governed import (
     FOLLOW_UP_SECONDS,
     RETRY_SECONDS,
-    describe_failure,
     list_resources,
     needs_help,
     parse_running_world,
+    run_on_ledger,
     wait_seconds,
     warning_events,
 )
-from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger, poll_gateways
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, poll_gateways
 from agentworld_operator.reconcile.report import write_status
 from agentworld_operator.resources.objects import Object, name_of
 from agentworld_operator.resources.status import fit_to_schema
@@ -81,7 +80,8 @@ async def reconcile_agent_keys(
         result: Plan | Blocked = world
     else:
         unblocked = [request for name, request in requests.items() if name not in blocked]
-        result = await _assign(context, unblocked, world=world, access=access, assigner=assigner)
+        step = functools.partial(assigner.assign, requests=unblocked, world=world)
+        result = await run_on_ledger(context, step, world=world, access=access, subject="AgentKeys")
 
     delays = [FOLLOW_UP_SECONDS] if isinstance(result, Plan) and result.actions else []
     gateways: GatewayHeights | None = None
@@ -119,25 +119,6 @@ def _parse_requests(listed: Sequence[Object]) -> tuple[dict[str, Request], dict[
             resources.append(resource)
             requests[resource.name] = build_request(resource, raw.get("status") or {})
     return requests, blocked | find_duplicates(resources)
-
-
-async def _assign(
-    context: Context, requests: Sequence[Request], *, world: World, access: LedgerAccess | None, assigner: KeyAssigner
-) -> Plan | Blocked:
-    """Run the step on the ledger. A failure becomes the state of the requests."""
-    if access is None or access.world_uid != world.metadata.uid:
-        return waiting_for_quorum(world)
-    try:
-        client = await connect_to_ledger(context, access)
-        if client is None:
-            return waiting_for_quorum(world)
-        return await run_step(assigner.assign(client, requests, signers=access.signers, world=world), world)
-    except WriteBlocked:
-        raise
-    except Exception as error:
-        subject, is_internal = f"world {world.metadata.namespace}/{world.name}", not isinstance(error, AgentWorldError)
-        log.warning("%s: failed to reconcile the AgentKeys: %s", subject, describe_error(error), exc_info=is_internal)
-        return describe_failure(error)
 
 
 async def _report(

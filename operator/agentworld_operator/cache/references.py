@@ -25,7 +25,7 @@ MAX_CACHED_BYTES = 64 * 1024
 
 
 class Reader(NamedTuple):
-    """One of the reconciles of a World: that of the kind ``World``, ``WorldModule`` or ``AgentKey``."""
+    """One of the reconciles of a World: that of the kind ``World``, ``WorldModule``, ``AgentKey`` or ``limit``."""
 
     world: WorldKey
     kind: str

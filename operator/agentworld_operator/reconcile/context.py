@@ -12,6 +12,7 @@ import aiohttp
 from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
+from agentworld_control.limits.status import LimitsStatus, parse_status
 from agentworld_control.membership import MembershipResult
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
@@ -157,6 +158,8 @@ class Context:
     """The last result of ``find_unsettled``: the gateways and observers whose Ready condition may be outdated."""
     bucket_failures: dict[str, tuple[int, str]] = dataclasses.field(default_factory=dict)
     """The time and cause of the last failure to check the bucket for a former world. See ``former_worlds``."""
+    limits: dict[str, LimitsStatus] = dataclasses.field(default_factory=dict)
+    """The last result of ``reconcile_limits``, by the uid of the World."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
@@ -171,6 +174,10 @@ class Context:
     def client_of(self, pod: PodState, **options: float) -> GatewayClient:
         """Create an API client for the node in a pod. ``options`` are passed to ``node_client``."""
         return self.nodes(pod.address, credentials=pod.credentials, **options)
+
+    def last_limits(self, world: Object) -> LimitsStatus:
+        """Return the latest known status of a World's limits, which may not be stored yet."""
+        return self.limits.get(uid_of(world)) or parse_status(world.get("status") or {})
 
     def with_empty_caches(self) -> Context:
         """Return a copy with empty caches for one World, so that they can be dropped together with that World."""
@@ -188,6 +195,7 @@ class Context:
             startups={},
             unsettled_followers={},
             bucket_failures={},
+            limits={},
             refreshed=set(),
         )
 

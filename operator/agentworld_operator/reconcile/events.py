@@ -15,6 +15,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import FAULT_REASONS
 from agentworld_control.conditions import FALSE, TRUE
+from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.modules.observed import MODULE_CONDITIONS, describe_undeclared
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
@@ -65,6 +66,7 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     yield from _revocation_events(before, status)
     yield from _alert_events(before, status)
     yield from _access_events(before, status)
+    yield from _limit_events(before, status)
     yield from _module_events(before, status)
 
 
@@ -183,6 +185,12 @@ def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Itera
         yield EventRecord(str(condition.get("reason")), str(condition.get("message")), type=WARNING)
     if condition.get("status") == TRUE and old_condition.get("reason") == reasons.DEAD_LETTERS_GROWING:
         yield EventRecord(reasons.DEAD_LETTERS_REPLAYED, "all dead letters have been delivered or dropped")
+
+
+def _limit_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+    condition, old_condition = (condition_of(item, reasons.LIMITS_APPLIED) for item in (status, before))
+    if condition.get("reason") in STALLED_REASONS and condition["reason"] != old_condition.get("reason"):
+        yield EventRecord(str(condition["reason"]), str(condition.get("message")), type=WARNING)
 
 
 def _access_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:

@@ -1,23 +1,31 @@
-"""The parts that the reconciles of WorldModules and AgentKeys have in common. Both act through proposals."""
+"""The parts that the reconciles of WorldModules, AgentKeys and limits have in common. All act through proposals."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
 
 from agentworld_control import conditions as reasons
 from agentworld_control.proposals.serving import GatewayWait
 from agentworld_control.proposals.status import WARNING_CONDITIONS, Blocked
-from agentworld_control.proposals.step import find_suspension
+from agentworld_control.proposals.step import find_suspension, run_step, waiting_for_quorum
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import World, parse_manifest
-from agentworld_operator.errors import AlreadyExists, KubernetesError, describe_error
+from agentworld_operator.errors import AlreadyExists, KubernetesError, WriteBlocked, describe_error
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, condition_of
+from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.report import degraded_reason_of
 from agentworld_operator.resources.objects import Object, is_deleting
 from agentworld_operator.resources.status import conditions_of
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
 
 FOLLOW_UP_SECONDS = 1.0
 RETRY_SECONDS = 10.0
@@ -58,6 +66,25 @@ def parse_running_world(raw_world: Object | None, name: str) -> World | Blocked:
     if degraded_reason_of(raw_world.get("status") or {}) == reasons.RECONCILE_FAILED:
         return Blocked(reason=reasons.WORLD_NOT_READY, message=f"{prefix} fails to reconcile; see its conditions")
     return world
+
+
+async def run_on_ledger(
+    context: Context, step: Callable[..., Awaitable[_T]], *, world: World, access: LedgerAccess | None, subject: str
+) -> _T | Blocked:
+    """Call ``step`` with a client for a voting node and with ``signers``, or return why that has failed."""
+    if access is None or access.world_uid != world.metadata.uid:
+        return waiting_for_quorum(world)
+    try:
+        client = await connect_to_ledger(context, access)
+        if client is None:
+            return waiting_for_quorum(world)
+        return await run_step(step(client, signers=access.signers), world)
+    except WriteBlocked:
+        raise
+    except Exception as error:
+        name, is_internal = f"world {world.metadata.namespace}/{world.name}", not isinstance(error, AgentWorldError)
+        log.warning("%s: failed to reconcile the %s: %s", name, subject, describe_error(error), exc_info=is_internal)
+        return describe_failure(error)
 
 
 def is_in_grace(blocked: Blocked) -> bool:

@@ -42,5 +42,7 @@ class Outcome:
     """The number of pods and Deployments that a rollout has yet to replace."""
     is_party: bool = False
     """Whether the World is one party of a shared world."""
+    has_limits: bool = False
+    """Whether the World declares a limit, or has a proposal for one to withdraw."""
     ledger: LedgerAccess | None = None
     """The keys and nodes with which the World's modules are deployed, or None while nothing may be changed."""

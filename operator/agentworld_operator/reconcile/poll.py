@@ -217,6 +217,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             status.nearly_full,
             (status.engine, status.engine_problem),
             (status.key_problems, status.beat_problem, status.open_proposals, status.modules),
+            (status.state_limit_bytes, status.fuel_limit),
             bool(size_warning(status.state_bytes, status.state_limit_bytes)),
             [skew.describe() for skew in status.clock_skews],
             # The progress of a healthy node changes with every block, and would cause a reconcile after every poll.

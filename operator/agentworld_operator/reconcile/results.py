@@ -105,6 +105,7 @@ def assemble_facts(
         topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
         last_sequencer=scope.last_sequencer,
+        limits=scope.context.last_limits(stored_world).for_spec(scope.world),
         # Adoption and genesis
         blocker=results.adoption.blocker,
         ignored_restore=results.adoption.ignored,

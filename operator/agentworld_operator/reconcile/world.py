@@ -213,6 +213,7 @@ async def _reconcile_valid_world(
         degraded_reason=degraded_reason_of(written.world_status),
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),
+        has_limits=facts.limits.is_in_use,
         is_party=bool(scope.topology.party),
         ledger=build_ledger_access(scope, genesis_result.genesis_hash, reports) if acting else None,
     )

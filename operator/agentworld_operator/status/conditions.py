@@ -45,6 +45,7 @@ def world_conditions(
     # Only a protected or an exposed World has these conditions.
     optional = [*facts.access_conditions, *islice(exposure_findings(facts.topology.world.spec), 1)]
     progress = world_progress(facts, [*findings, *cluster_waits, *optional])
+    optional += filter(None, [facts.limits.condition])
     advice = facts.cluster.dead_node_advice
     conditions = [
         with_advice(item, advice) if _takes_advice(item) else item for item in (*merge_findings(findings), *optional)

@@ -9,6 +9,7 @@ from typing import Any
 from agentworld_client.status import CONTINUE_AT, Head, StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition
+from agentworld_control.limits.status import LimitsStatus
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -81,6 +82,7 @@ class WorldFacts(ObservedWorld):
     """AccessApplied and CertificateValid, if the World has them."""
     access_status: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The new ``status.access``."""
+    limits: LimitsStatus = dataclasses.field(default_factory=LimitsStatus)
 
     @property
     def storage(self) -> StorageSummary:

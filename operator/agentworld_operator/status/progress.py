@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, UNKNOWN, Condition, true
+from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.status.facts import WorldFacts
@@ -64,7 +65,9 @@ def world_progress(facts: WorldFacts, findings: Sequence[Condition]) -> Progress
         return Progress(faults=faults, work=work, idle_reason=reasons.HIBERNATED, is_stopped=True)
     for name in facts.outdated:
         faults += _canary_faults(facts, name)
-    return Progress(faults=faults, work=[*_world_work(facts, findings)])
+    limits = [item for item in [facts.limits.condition] if item is not None and item.status != TRUE]
+    faults += [item for item in limits if item.reason in STALLED_REASONS]
+    return Progress(faults=faults, work=[*_world_work(facts, findings), *limits])
 
 
 def _world_work(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:

@@ -75,6 +75,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "storage": _storage_status(facts, before.get("storage") or {}),
             "endpoints": _endpoints(facts),
             "access": facts.access_status,
+            "limitsCheckpoint": facts.limits.checkpoint,
         },
     )
     # These lists were built newest first for the truncation. Sort them by subject, so that their order is stable.

@@ -15,6 +15,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_operator.agent_keys import reconcile
 from agentworld_operator.agent_keys.reconcile import KeysOutcome
 from agentworld_operator.errors import KubernetesError
+from agentworld_operator.reconcile import governed
 from agentworld_operator.status.kstatus import GRACE_MS
 from tests.unit.control.test_module_deployment import World, world
 from tests.unit.node.material import signer
@@ -37,7 +38,7 @@ async def harness() -> Harness:
 @pytest.fixture
 def ledger(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
     """A real node in place of the fake validators."""
-    monkeypatch.setattr(reconcile, "connect_to_ledger", AsyncMock(return_value=world.client))
+    monkeypatch.setattr(governed, "connect_to_ledger", AsyncMock(return_value=world.client))
     return world
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_operator.agent_keys import reconcile
+from agentworld_operator.reconcile import governed
 from tests.unit.operator.harness import running
 
 
@@ -20,7 +21,7 @@ async def test_agent_keys_use_only_the_ledger_of_their_own_world(
     access = (await harness.once()).ledger
     if is_predecessor:
         access = dataclasses.replace(access, world_uid="uid-of-a-deleted-world")
-    monkeypatch.setattr(reconcile, "connect_to_ledger", connect)
+    monkeypatch.setattr(governed, "connect_to_ledger", connect)
     harness.apply("AgentKey", "ada", world="aurora", agentId="ada", banned=True)
     await reconcile.reconcile_agent_keys(
         harness.context, "default", world_name="aurora", access=access, assigner=KeyAssigner()

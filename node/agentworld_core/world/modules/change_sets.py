@@ -15,6 +15,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, read_artifact
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit, limit_of
+from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
 from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
 from agentworld_core.world.modules.key_assignments import (
     Assignment,
@@ -52,10 +53,12 @@ from agentworld_core.world.modules.state_records import (
 from agentworld_core.world.state import (
     AGENT_KEYS,
     BOUNDED_STATE,
+    GOVERNED_FUEL,
     INSTRUMENTED_CODE,
     MAX_PROTOCOL_VERSION,
     METERED_WORK,
     ROWS,
+    FuelRecord,
     StateDraft,
 )
 from agentworld_core.world.tree import Tree
@@ -64,6 +67,9 @@ MAX_MODULES = 16
 MAX_REASON = 256
 _LISTS = ("register", "upgrade", "activate", "deactivate", "rollback")
 _AGENT_KEYS = "agent_keys"
+FUEL_LIMIT = "fuel_limit"
+_VERSIONED_CHANGES = {_AGENT_KEYS: AGENT_KEYS, FUEL_LIMIT: GOVERNED_FUEL}
+"""The changes that old protocol versions do not support, each with the first version that does."""
 _ADMINISTRATORS = "administrators"
 
 
@@ -112,6 +118,7 @@ class ChangeSet:
     agent_keys: tuple[Assignment, ...]
     patch: tuple[Operation, ...]
     new_version: int | None
+    fuel_limit: int | None = None
     document: dict[str, Value]  #: the document that was parsed
 
     def content_after(self, manifest: ManifestRecord) -> tuple[int, Content]:
@@ -127,10 +134,10 @@ class ChangeSet:
     def hash_after(self, manifest: ManifestRecord) -> str:
         """Return the hash that identifies the proposed result: the patched manifest together with the other changes.
 
-        If the proposal changes no modules or keys, this equals the hash of the manifest after the proposal is applied.
+        If the proposal has only a patch, this equals the hash of the manifest after the proposal is applied.
         """
         version, content = self.content_after(manifest)
-        others = {name: self.document[name] for name in (*_LISTS, _AGENT_KEYS) if self.document.get(name)}
+        others = {name: self.document[name] for name in (*_LISTS, *_VERSIONED_CHANGES) if self.document.get(name)}
         return manifest_hash(version, {**content, RESERVED_KEY: others} if others else content)
 
 
@@ -159,17 +166,17 @@ def parse_changes(value: Value, *, rules: int = MAX_PROTOCOL_VERSION) -> ChangeS
     Module manifests only have to be maps with a module id and a version here. ``DryRun`` validates the rest.
     """
     known = [*_LISTS, "patch", "new_version"]
-    if rules >= AGENT_KEYS:
-        known.append(_AGENT_KEYS)
+    known += [name for name, version in _VERSIONED_CHANGES.items() if rules >= version]
     try:
         document = expect_map(value, "changes", required=(), optional=known)
     except InvalidField as error:
-        if error.field != f"changes.{_AGENT_KEYS}":
+        needed = _VERSIONED_CHANGES.get((error.field or "").removeprefix("changes."))
+        if needed is None:
             raise
         raise InvalidField(
             error.message,
             field=error.field,
-            remedy=f"it needs protocol version {AGENT_KEYS}: raise spec.governance.rules in the World",
+            remedy=f"it needs protocol version {needed}: raise spec.governance.rules in the World",
         ) from error
     if not document:
         raise InvalidField("must change something", field="changes")
@@ -185,8 +192,13 @@ def parse_changes(value: Value, *, rules: int = MAX_PROTOCOL_VERSION) -> ChangeS
         else (),
         patch=parse_patch(document.get("patch", []), "changes.patch"),
         new_version=_parse_new_version(document.get("new_version")),
+        fuel_limit=_parse_fuel_limit(document[FUEL_LIMIT]) if FUEL_LIMIT in document else None,
         document=document,
     )
+
+
+def _parse_fuel_limit(value: Value) -> int:
+    return expect_int(value, f"changes.{FUEL_LIMIT}", minimum=MIN_FUEL_LIMIT, maximum=MAX_FUEL_LIMIT)
 
 
 def _parse_new_version(value: Value) -> int | None:
@@ -293,6 +305,7 @@ class DryRun:
         self._check_registrations()
         self._check_activations(manifest)
         self._check_agent_keys()
+        self._check_fuel_limit()
         return {
             "status": FAILED if self.errors else OK,
             "manifest_hash": proposed_hash,
@@ -326,6 +339,15 @@ class DryRun:
         old_limit, new_limit = limit_of(manifest.content), limit_of(content)
         if new_limit != old_limit:
             self.effects.append(f"changes the maximum state size from {old_limit} to {new_limit} bytes")
+
+    def _check_fuel_limit(self) -> None:
+        new_limit = self.changes.fuel_limit
+        if new_limit is None:
+            return
+        old_limit = (self.draft.record(FuelRecord) or FuelRecord(DEFAULT_FUEL_LIMIT)).limit
+        self.effects.append(f"changes the fuel limit from {old_limit} to {new_limit}")
+        if new_limit < old_limit:
+            self._warn(f"changes.{FUEL_LIMIT}", "the limit falls, so calls that succeed now may fail")
 
     def _check_agent_keys(self) -> None:
         for item in self.changes.agent_keys:

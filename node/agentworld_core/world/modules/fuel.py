@@ -14,6 +14,8 @@ From version 6 on, an in-process world can have a *large* fuel limit, which is a
 output and the numbers of items then have fixed bounds that only keep a block within the size of an archive's entry. A
 run without fuel therefore has the same results under every large limit that is high enough.
 
+From version 7 on, a proposal can replace the limit. Like a change of modules, this applies from the next block.
+
 Touched memory pages cost no fuel. The engine does not count them, and a charge for the memory size would make every
 Python rule pay for memory that it does not use.
 """
@@ -23,7 +25,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS, ModuleLimits, ModuleManifest
-from agentworld_core.world.state import LARGE_RUNS, SCALED_COUNTS, FuelRecord
+from agentworld_core.world.state import GOVERNED_FUEL, LARGE_RUNS, SCALED_COUNTS, FuelRecord
 from agentworld_core.world.tree import Tree
 
 DEFAULT_FUEL_LIMIT = SYSTEM_LIMITS.max_gas
@@ -116,6 +118,13 @@ def _with_large_limit(limits: ModuleLimits, fuel_limit: int) -> ModuleLimits:
         max_output_bytes=MAX_LARGE_OUTPUT_BYTES,
         max_rows=SYSTEM_LIMITS.max_rows if limits.max_rows >= _SCRIPT_ROWS else limits.max_rows,
     )
+
+
+def describe_remedy(rules: int) -> str:
+    """Return the remedy for exceeding the fuel limit, or a limit that grows with it. The text is hashed into blocks."""
+    if rules < GOVERNED_FUEL:
+        return "raise fuel_limit (spec.genesis.fuelLimit), or do less at once"
+    return "raise fuel_limit (spec.governance.fuelLimit), or do less at once"
 
 
 def describe_large_remedy(remedy_on_nodes: str) -> str:

@@ -347,6 +347,8 @@ def _apply_proposal(context: GovernanceContext, _action: ActionEnvelope, payload
     for assignment in changes.agent_keys:
         pending += assignment_events(context.draft, assignment, proposal=number)
     updated: Payload = {"version": version, "content": content, "manifest_hash": new_hash}
+    if changes.fuel_limit is not None:
+        updated["fuel_limit"] = changes.fuel_limit
     return [*pending, (events.MANIFEST_UPDATED, updated)]
 
 
