@@ -38,8 +38,12 @@ class BlobReader:
 
     async def exists(self, content_hash: str) -> bool:
         """Return whether a blob has an object in either form, without downloading it."""
-        name = compressed_blob_name(self._genesis_hash, content_hash)
-        return await self._store.exists(name) or await self._store.exists(blob_name(content_hash))
+        is_found = await self.has_form(content_hash, is_compressed=self._expects_compressed)
+        return is_found or await self.has_form(content_hash, is_compressed=not self._expects_compressed)
+
+    async def has_form(self, content_hash: str, *, is_compressed: bool) -> bool:
+        """Return whether a blob has an object in this form, without downloading it."""
+        return await self._store.exists(self._blob_name(content_hash, is_compressed=is_compressed))
 
     async def has_compressed(self, content_hash: str, *, size: int) -> bool:
         """Return whether the compressed form of a blob with this size is intact."""

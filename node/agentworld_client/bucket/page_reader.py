@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from agentworld_client.bucket.layout import (
     DAMAGED_OBJECT_REMEDY,
     PAGE_ROWS,
@@ -14,7 +12,7 @@ from agentworld_client.bucket.layout import (
     page_name,
     read_page,
 )
-from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.object_store import OBJECTS_PER_LISTING, ObjectStore
 from agentworld_core.errors import InvalidField
 
 
@@ -33,10 +31,29 @@ class PageReader:
             self._page = first, read_page(await self._store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
         return self._page[1][start - first :]
 
-    async def last_height(self, listing: Iterable[str]) -> int:
-        """Return the height at which the pages in a listing of ``blocks/`` end, or 0 if there are none."""
-        names = [name for name in listing if name != head_name(self._genesis_hash)]
-        last_page = max((name for name in names if name.rpartition("/")[2].isdecimal()), default=None)
+    async def _list_after(self, page: int) -> list[str]:
+        """Return the names of the next pages from the page with this number on."""
+        folder = f"{self._genesis_hash}/blocks"
+        listing = await self._store.sizes_after(folder, f"{folder}/{page * PAGE_ROWS:012d}")
+        return [
+            name for name in listing if name != head_name(self._genesis_hash) and name.rpartition("/")[2].isdecimal()
+        ]
+
+    async def _last_page(self) -> str | None:
+        """Return the name of the last page. A binary search avoids listing all pages of an old world."""
+        names, low, high = await self._list_after(0), 0, None
+        # Copies such as ``NAME.bak`` can fill a part of a listing, so only a much shorter one is surely the last.
+        while len(names) > OBJECTS_PER_LISTING // 4 and high != low + 1 and low * PAGE_ROWS < 10**12:
+            middle = 2 * low + len(names) - 1 if high is None else (low + high) // 2
+            if later := await self._list_after(middle):
+                names, low = later, middle
+            else:
+                high = middle
+        return max(names, default=None)
+
+    async def last_height(self) -> int:
+        """Return the height at which the pages end, or 0 if there are none."""
+        last_page = await self._last_page()
         if last_page is None:
             return 0
         self._page, first = (0, []), first_on_page(int(last_page.rpartition("/")[2]))

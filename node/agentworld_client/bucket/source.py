@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import bisect
 import logging
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
 
 from agentworld_client.bucket.blob_reader import BlobReader
 from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES, PackedBlock, packed_size
@@ -14,6 +15,7 @@ from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, Object
 from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.bucket.snapshot_search import find_snapshot, list_snapshots
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import Tip
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
@@ -23,6 +25,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TooL
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, load_manifest
+from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.messages import (
     GENESIS_LIMIT,
     MAX_BATCH_BYTES,
@@ -49,9 +52,19 @@ BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 """The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
 _OWN_NAME = re.compile(r"[0-9a-f]+|[^.]\S*\.age")
 MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
-"""The download limit for all membership directories together. Revocations and key backups each have the same."""
+"""The download limit for all revocations together. Key backups and invalid directories each have the same."""
 MAX_DESCRIBED_WORLDS = 32
 """The number of worlds whose last blocks are read for one message. It names only the newest few."""
+
+
+def check_documents_size(folder: str, size: int) -> None:
+    """Raise TooLarge if ``size`` is too much unverified data to download from one prefix."""
+    if size > MAX_DOCUMENTS_BYTES:
+        raise TooLarge(f"contains more than {MAX_DOCUMENTS_BYTES} bytes", field=folder, remedy=FOREIGN_OBJECTS_REMEDY)
+
+
+def _last_replacements(names: Iterable[str]) -> dict[str, str]:
+    return {replaced_name(name): name for name in names}
 
 
 async def list_worlds(store: ObjectStore) -> list[str]:
@@ -108,6 +121,8 @@ class BucketSource:
         self.genesis_hash = genesis_hash
         self._up_to = up_to
         self._pages = PageReader(store, genesis_hash)
+        self._directory_names = dict[str, str]()
+        self._listing_lock = asyncio.Lock()
         self._separate_blobs = BlobReader(store, genesis_hash)
         self.segments = SegmentReader(store, genesis_hash)
         self._next_height = 0  # a call of `blocks` that starts here continues the previous one
@@ -146,7 +161,7 @@ class BucketSource:
         head, names = await self.segments.end()
         height = await self.segments.last_height_among(names)
         if head is None or height < head.height:
-            height = max(height, await self._pages.last_height(await self._list("blocks")))
+            height = max(height, await self._pages.last_height())
         return height, 0 if head is None else head.height
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
@@ -252,10 +267,18 @@ class BucketSource:
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
-        directories = await self.directories()
-        if epoch is not None and not 1 <= epoch <= len(directories):
+        if epoch is None:
+            return (await self.directories())[-1]
+        if epoch == 1:
+            return (await self.genesis()).directory
+        path = f"{self.genesis_hash}/directories/{epoch:06d}"
+        async with self._listing_lock:
+            if path not in self._directory_names:
+                self._directory_names = _last_replacements(await self._list("directories"))
+        name = self._directory_names.get(path)
+        if name is None or (data := await self._store.get(name, limit=DEFAULT_LIMIT)) is None:
             raise NotFound("not found in the bucket", field="epoch", value=epoch)
-        return directories[-1 if epoch is None else epoch - 1]
+        return decode(Directory, data)
 
     async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES, height: int | None = None) -> bytes:
         """Download the blob with a content hash, and verify the hash.
@@ -313,47 +336,70 @@ class BucketSource:
     # Documents that cannot be derived from the blocks.
 
     async def directories(self) -> list[Directory]:
-        """Return all membership directories in epoch order, starting with the one in the genesis."""
-        signed = await self._repaired_documents("directories")
-        return [(await self.genesis()).directory, *(decode(Directory, data) for data in signed.values())]
+        """Return the verified membership directories from the genesis on, up to the first one that is missing."""
+        chain, sizes = DirectoryChain((await self.genesis()).directory), await self._list("directories")
+        async for _, data in self._download({name: sizes[name] for name in _last_replacements(sizes).values()}):
+            directory = decode(Directory, data)
+            if directory.epoch != len(chain.verified) + 1:
+                break
+            chain.append(directory)
+        return chain.verified
 
     async def revocations(self) -> Revocations:
         """Return the key revocations that nodes have uploaded, sorted by key id."""
-        revocations = [decode(Revocation, data) for data in (await self._repaired_documents("revocations")).values()]
+        documents = await self.documents("revocations")
+        revocations = [decode(Revocation, documents[name]) for name in _last_replacements(documents).values()]
         return Revocations((await self.genesis()).world_id, tuple(sorted(revocations, key=lambda item: item.key_id)))
 
-    async def sealed_keys(self) -> Sequence[bytes]:
-        """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
-        return list(reversed((await self.documents("keys")).values()))
+    async def sealed_keys(self, *, near_ms: int | None = None, limit: int | None = None) -> Sequence[bytes]:
+        """Return the encrypted key backups, newest first.
 
-    async def _repaired_documents(self, folder: str) -> dict[str, bytes]:
-        return {replaced_name(name): data for name, data in (await self.documents(folder)).items()}
-
-    async def _list(self, folder: str) -> list[str]:
-        """Return the names of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
-        names = await self._store.sizes(f"{self.genesis_hash}/{folder}")
-        return [name for name in names if _OWN_NAME.fullmatch(replaced_name(name).rpartition("/")[2])]
-
-    async def documents(self, folder: str) -> dict[str, bytes]:
-        """Download the objects under one of the world's prefixes, and return them by name, oldest first.
-
-        An object is followed by its replacements.
-        If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
+        If they exceed ``limit`` or the size limit, the newest ones and those closest to the time ``near_ms`` are taken.
         """
-        names = await self._list(folder)
-        documents, size = dict[str, bytes](), 0
-        for end in range(len(names), 0, -MAX_PARALLEL_DOWNLOADS):
-            batch = names[max(0, end - MAX_PARALLEL_DOWNLOADS) : end]
-            contents = await asyncio.gather(*(self._store.get(name, limit=DEFAULT_LIMIT) for name in batch))
-            size += sum(len(data or b"") for data in contents)
-            if size > MAX_DOCUMENTS_BYTES and folder == "keys":  # old key backups accumulate without limit
-                break
+        sizes = await self._list("keys")
+        names = sorted(sizes)
+        centers = [len(names)]
+        if near_ms is not None:
+            centers.append(bisect.bisect(names, f"{self.genesis_hash}/keys/{near_ms:015d}"))
+        order = sorted(range(len(names)), key=lambda index: min(abs(index - center) for center in centers))
+        backups, size = dict[str, bytes](), 0
+        async for name, data in self._download({names[index]: sizes[names[index]] for index in order[:limit]}):
+            size += len(data)
             if size > MAX_DOCUMENTS_BYTES:
-                raise TooLarge(
-                    f"contains more than {MAX_DOCUMENTS_BYTES} bytes", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
-                )
-            documents |= {name: data for name, data in zip(batch, contents, strict=True) if data is not None}
-        return dict(sorted(documents.items()))
+                break
+            backups[name] = data
+        return [backups[name] for name in sorted(backups, reverse=True)]
+
+    async def _list(self, folder: str) -> dict[str, int]:
+        """Return the sizes of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
+        sizes = await self._store.sizes(f"{self.genesis_hash}/{folder}")
+        return {name: sizes[name] for name in sizes if _OWN_NAME.fullmatch(replaced_name(name).rpartition("/")[2])}
+
+    async def _download(self, sizes: Mapping[str, int]) -> AsyncIterator[tuple[str, bytes]]:
+        async def get(name: str) -> tuple[str, bytes | None]:
+            return name, await self._store.get(name, limit=DEFAULT_LIMIT)
+
+        async for name, data in fetch_ahead(get, sizes, size_of=sizes.__getitem__):
+            if data is not None:
+                yield name, data
+
+    async def stream_documents(self, folder: str, *, skip: Container[str] = ()) -> AsyncIterator[tuple[str, bytes]]:
+        """Yield the name and content of each object under one of the world's prefixes, followed by its replacements.
+
+        ``skip`` holds names without the prefix.
+        """
+        sizes = await self._list(folder)
+        async for item in self._download({name: sizes[name] for name in sizes if name.rpartition("/")[2] not in skip}):
+            yield item
+
+    async def documents(self, folder: str, *, skip: Container[str] = ()) -> dict[str, bytes]:
+        """Collect the objects of ``stream_documents``. Raises TooLarge if their total size exceeds the limit."""
+        documents, size = dict[str, bytes](), 0
+        async for name, data in self.stream_documents(folder, skip=skip):
+            size += len(data)
+            check_documents_size(folder, size)
+            documents[name] = data
+        return documents
 
     async def _bundle(self, row: Row) -> tuple[BlockBundle, int]:
         """Download a block with its batch and certificate, and return the bundle and its size in bytes."""

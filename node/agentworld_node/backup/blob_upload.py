@@ -6,10 +6,17 @@ import asyncio
 import contextlib
 import itertools
 import random
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 
-from agentworld_client.bucket.layout import blob_name
-from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.blob_reader import BlobReader
+from agentworld_client.bucket.block_segment import compress
+from agentworld_client.bucket.layout import blob_name, compressed_blob_name
+from agentworld_client.bucket.object_store import OBJECTS_PER_LISTING, ObjectStore
+from agentworld_core.codec import schema_number, schema_table
+from agentworld_core.ledger.snapshot import StateChunk
+from agentworld_core.messages import SnapshotManifest
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.util.aio import start_shared_task
@@ -19,6 +26,8 @@ MAX_CONCURRENT_UPLOADS = 4
 # A block has about six blobs, and each takes two round trips. With few at a time, a distant bucket would fall behind.
 MAX_CONCURRENT_SMALL_UPLOADS = 64
 SMALL_BLOB_BYTES = 32 * 1024
+# A scan ends after this many listings that have shown no loss. That covers all blobs of up to 35,000 blocks.
+MAX_SCAN_LISTINGS = 257
 
 
 def list_blobs_to_upload(ledger: Ledger, first: int, last: int) -> list[str]:
@@ -36,23 +45,51 @@ def list_blobs_to_upload(ledger: Ledger, first: int, last: int) -> list[str]:
 async def scan_missing_blobs(ledger: Ledger, store: ObjectStore) -> AsyncIterator[list[str]]:
     """Yield the ids of this node's blobs that are missing from the bucket or have another size there.
 
-    The ids are compared in groups that share their first two hexadecimal digits. The scan starts at a random group,
-    so that nodes that start together share the work.
+    The scan starts at a random id, so that nodes share the work, and successive scans cover a large world. The parts
+    of snapshots are left out, because the bucket has only some snapshots.
     """
-    start_prefix = f"{random.randrange(256):02x}"  # noqa: S311 - not used for security
-    entries = itertools.chain(
-        (entry for entry in ledger.blobs() if entry.blob_hash >= start_prefix),
-        (entry for entry in ledger.blobs() if entry.blob_hash < start_prefix),
-    )
-    groups = itertools.groupby(entries, key=lambda entry: entry.blob_hash[:2])
+    start, listings_left = secrets.token_hex(32), MAX_SCAN_LISTINGS
+    for first, end in ((start, "f" * 64), ("", start)):
+        position = first
+        while listings_left and (sizes := await asyncio.to_thread(_next_group, ledger, position, end=end)):
+            lowest = min(sizes)
+            remote = await store.sizes_after(lowest[:2], blob_name(lowest)[:-1])
+            if len(remote) == OBJECTS_PER_LISTING:
+                last_name = max(*remote, blob_name(lowest))
+                sizes = {blob_id: size for blob_id, size in sizes.items() if blob_name(blob_id) <= last_name}
+            different = [blob_id for blob_id, size in sizes.items() if remote.get(blob_name(blob_id)) != size]
+            if missing := await asyncio.to_thread(_without_snapshots, ledger, different):
+                yield missing
+            # A few missing blobs are normal, because other nodes have uploaded their own certificates.
+            if len(missing) <= len(sizes) // 2:
+                listings_left -= 1
+            position = max(sizes)
 
-    def next_group() -> tuple[str, dict[str, int]] | None:
-        return next(((prefix, dict(group)) for prefix, group in groups), None)
 
-    while (group := await asyncio.to_thread(next_group)) is not None:
-        prefix, sizes = group
-        remote_sizes = await store.sizes(prefix)
-        yield [blob_id for blob_id, size in sizes.items() if remote_sizes.get(blob_name(blob_id)) != size]
+def _next_group(ledger: Ledger, after: str, *, end: str) -> dict[str, int]:
+    """Return the sizes of the next blobs up to the id ``end`` that share their first two hexadecimal digits."""
+    entries = itertools.takewhile(lambda entry: entry.blob_hash <= end, ledger.blobs(after))
+    groups = itertools.groupby(itertools.islice(entries, OBJECTS_PER_LISTING), key=lambda entry: entry.blob_hash[:2])
+    return next((dict(group) for _, group in groups), {})
+
+
+def _without_snapshots(ledger: Ledger, blob_ids: Sequence[str]) -> list[str]:
+    numbers = [number for number, kind in schema_table().items() if kind in (StateChunk, SnapshotManifest)]
+    blobs = zip(blob_ids, ledger.each_blob(blob_ids), strict=True)
+    return [blob_id for blob_id, blob in blobs if blob is not None and schema_number(blob) not in numbers]
+
+
+async def put_blob(
+    store: ObjectStore, genesis_hash: str, *, blob_id: str, blob: bytes, is_compressed: bool, replace: bool = False
+) -> None:
+    """Upload a blob as an object of its own, unless that exists. With ``replace``, upload it in any case."""
+    put = store.put_or_repair if replace else store.put_once
+    if not is_compressed:
+        await put(blob_name(blob_id), blob)
+        return
+    # The zlib of another node may compress the blob to other bytes.
+    is_intact = partial(BlobReader(store, genesis_hash).has_compressed, blob_id, size=len(blob))
+    await put(compressed_blob_name(genesis_hash, blob_id), await asyncio.to_thread(compress, blob), is_intact=is_intact)
 
 
 async def upload_blobs(ledger: Ledger, blob_ids: Sequence[str], put: Callable[[str, bytes], Awaitable[None]]) -> None:

@@ -13,6 +13,7 @@ from agentworld_core.errors import NotFound, StateMismatch
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_node.backup.segment_writer import writes_segments
+from agentworld_node.backup.snapshot_rebuild import rebuild_snapshot
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
@@ -38,6 +39,8 @@ class BlockRepairer:
 
         Returns the blobs that are still damaged. A certificate that was replaced by another is not.
         """
+        if self.bucket.is_configured and await rebuild_snapshot(self.bucket, blob_ids=blob_ids):
+            blob_ids = await asyncio.to_thread(self.ledger.missing_or_corrupt, blob_ids)
         if not (self.bucket.is_configured and writes_segments(self.ledger)):
             return list(blob_ids)
         is_quick = len(heights) <= SEARCH_BATCH_BLOCKS

@@ -16,8 +16,8 @@ import contextlib
 import dataclasses
 import math
 import random
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property, partial
 
 from agentworld_client.bucket.layout import (
     DAMAGED_OBJECT_REMEDY,
@@ -31,21 +31,26 @@ from agentworld_client.bucket.layout import (
     page_name,
     read_page,
 )
-from agentworld_client.bucket.object_store import ObjectStore, OverwriteRefused
+from agentworld_client.bucket.object_store import OBJECTS_PER_LISTING, ObjectStore, OverwriteRefused
 from agentworld_client.bucket.segment_reader import SegmentReader
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.ledger.chain import ScheduledDirectory
+from agentworld_core.messages import Revocation
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup.blob_upload import list_blobs_to_upload, scan_missing_blobs, upload_blobs
 from agentworld_node.backup.schedule import Turn
 from agentworld_node.backup.segment_writer import writes_segments
+from agentworld_node.backup.snapshot_upload import SnapshotUploader
 from agentworld_node.backup.verified_pages import VerifiedPages
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
 # The maximum delay between writing an index page and reading it back.
 READ_BACK_DELAY_SECONDS = 0.5
+# With more new documents than this, as after a restart, listing the bucket is cheaper than asking for each.
+MAX_SINGLE_LOOKUPS = 16
 
 
 class DivergentHistory(NotAvailable):
@@ -91,6 +96,12 @@ class BucketIndex:
     on_progress: Callable[[], None] = lambda: None
     """Called whenever the bucket has accepted a part of a long upload."""
     _uploaded_documents: set[str] = dataclasses.field(default_factory=set)
+    _uploaded_counts: tuple[int, int] = (1, 0)  # epochs and revocations; valid unless the set above is empty
+
+    @cached_property
+    def snapshots(self) -> SnapshotUploader:
+        """The uploader for the snapshots of new blocks."""
+        return SnapshotUploader(ledger=self.ledger, store=self.store, is_compressed=self.follows_schedule)
 
     async def load(self) -> None:
         """Read from the bucket how many blocks the index lists, and update ``tip`` and ``height``.
@@ -116,27 +127,42 @@ class BucketIndex:
         return [0.0, 2 * READ_BACK_DELAY_SECONDS]
 
     async def count_rows(self) -> int:
-        """Return the height up to which the index pages have no gap."""
-        genesis_hash, rows_in_full_pages = self.ledger.genesis_hash, 0
-        pages = await self.store.sizes(f"{genesis_hash}/blocks")
-        while (size := pages.get(page_name(genesis_hash, rows_in_full_pages + 1), 0)) == PAGE_ROWS * ROW_BYTES:
-            rows_in_full_pages += PAGE_ROWS
-        return rows_in_full_pages + size // ROW_BYTES
+        """Return the height up to which the index pages have no gap.
+
+        In an old world, only the last pages and a random range of the others are listed, unless they show a loss.
+        """
+        recent = self.ledger.height // PAGE_ROWS - OBJECTS_PER_LISTING // 2
+        if recent > OBJECTS_PER_LISTING:
+            sample = max(0, random.randrange(-OBJECTS_PER_LISTING, recent))  # noqa: S311 - not used for security
+            stop = min(recent, sample + OBJECTS_PER_LISTING)
+            height = await self._count_rows_from(recent)
+            if height > recent * PAGE_ROWS and await self._count_rows_from(sample, stop=stop) >= stop * PAGE_ROWS:
+                return height
+        return await self._count_rows_from(0)
+
+    async def _count_rows_from(self, page: int, *, stop: float = math.inf) -> int:
+        """Return the height before the first gap from a page on. No page from ``stop`` on needs to be listed."""
+        genesis_hash, height = self.ledger.genesis_hash, page * PAGE_ROWS
+        while True:
+            pages = await self.store.sizes_after(f"{genesis_hash}/blocks", f"{genesis_hash}/blocks/{height:012d}")
+            start = height
+            while (size := pages.get(page_name(genesis_hash, height + 1), 0)) == PAGE_ROWS * ROW_BYTES:
+                height += PAGE_ROWS
+            if len(pages) < OBJECTS_PER_LISTING or height == start or height >= stop * PAGE_ROWS:
+                return height + size // ROW_BYTES
 
     async def upload_through(self, newest: int) -> None:
         """Upload the next blocks, up to ``newest`` or the end of a page, and then add them to the index."""
-        last = min(last_on_page(self.height + 1), newest)
-        blob_ids = await asyncio.to_thread(list_blobs_to_upload, self.ledger, self.height + 1, last)
+        first, last = self.height + 1, min(last_on_page(self.height + 1), newest)
+        blob_ids = await asyncio.to_thread(list_blobs_to_upload, self.ledger, first, last)
         await upload_blobs(self.ledger, blob_ids, self._put_blob)
         await self.append_through(last)
+        await self.snapshots.upload_new(range(first, self.height + 1))
 
     async def upload_missing_blobs(self) -> None:
-        """Upload all of this node's blobs that the listing of the bucket lacks."""
+        """Upload the blobs that a listing of a part of the bucket lacks."""
         async for missing_ids in scan_missing_blobs(self.ledger, self.store):
             await upload_blobs(self.ledger, missing_ids, self._put_blob)
-
-    def note_intact_blobs(self, _blob_ids: Iterable[str], /) -> None:
-        """Rely on no other blobs than those that a scan has read back. Uploads for index pages always ask first."""
 
     async def _put_blob(self, blob_id: str, blob: bytes) -> None:
         await self.store.put_once(blob_name(blob_id), blob)
@@ -184,13 +210,25 @@ class BucketIndex:
 
         Returns whether any of them is new since the last call. The scan checks the content of the others.
         """
-        count = len(self._uploaded_documents)
-        for name, content in self.documents():
-            if name not in self._uploaded_documents:
-                if not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
-                    await self.store.put_or_repair(path, content())
-                self._uploaded_documents.add(name)
-        return len(self._uploaded_documents) > count
+        epochs, revoked = self._uploaded_counts if self._uploaded_documents else (1, 0)
+        carried, revocations = self.ledger.chain.carried, self.ledger.revocations
+        counts = len(carried), len(revocations)
+        documents = self.documents(carried[epochs:], revocations.in_order[revoked:])
+        new = {name: content for name, content in documents if name not in self._uploaded_documents}
+        listed = await self._list_documents() if len(new) > MAX_SINGLE_LOOKUPS else set()
+        for name, content in new.items():
+            if name not in listed and not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
+                await self.store.put_or_repair(path, content())
+                self.on_progress()
+        self._uploaded_documents.update(new)
+        self._uploaded_counts = counts
+        return bool(new)
+
+    async def _list_documents(self) -> set[str]:
+        """Return the names of the membership directories and revocations in the bucket."""
+        prefix = f"{self.ledger.genesis_hash}/"
+        listings = [await self.store.sizes(prefix + folder) for folder in ("directories", "revocations")]
+        return {path.removeprefix(prefix) for listing in listings for path in listing}
 
     async def _read_and_compare_page(self, height: int, newest: int) -> tuple[Sequence[Row], Mapping[int, Row]]:
         """Read the index page that contains ``height``, and verify it against this node's blocks.
@@ -238,14 +276,16 @@ class BucketIndex:
         heights = range(max(first, self.ledger.first_height), last + 1)
         return {height: Row(*self.ledger.ids_at(height)) for height in heights}
 
-    def documents(self) -> Iterator[tuple[str, Callable[[], bytes]]]:
-        """Yield the object name of each membership directory, key revocation and key backup, and its encoder.
+    def documents(
+        self, directories: Iterable[ScheduledDirectory], revocations: Iterable[Revocation]
+    ) -> Iterator[tuple[str, Callable[[], bytes]]]:
+        """Yield the object name and the encoder of these directories and revocations, and of the key backup.
 
         A restore either cannot derive these documents from the blocks, or could find them only by reading all blocks.
         """
-        for item in self.ledger.chain.carried[1:]:
+        for item in directories:
             yield f"directories/{item.directory.epoch:06d}", partial(encode, item.directory)
-        for statement in self.ledger.revocations.statements:
+        for statement in revocations:
             yield f"revocations/{statement.key_id}", partial(encode, statement)
         if (sealed := self.settings.content.sealed).name:
             yield _key_backup_name(sealed), partial(base64.b64decode, sealed.data)

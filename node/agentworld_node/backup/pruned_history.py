@@ -299,7 +299,7 @@ class PrunedHistory:
             if not has_slot:
                 raise busy from None
             cause = f"{FIELD}: the bucket {spec.bucket} at {spec.url} did not respond within {READ_SECONDS:g} s"
-            self.bucket.note_silence()
+            self.bucket.suspend_reads()
             raise self._record_outage(cause) from None
         except BucketUnavailable:
             raise

@@ -2,7 +2,8 @@
 
 The unit of pruning is one page, 256 blocks. The steps are ordered so that a crash between any two loses nothing:
 
-1. Read every block of the page back from the bucket, never from a cache. Upload it again if it is wrong.
+1. Upload the page's snapshots that are due. Read every block of the page back from the bucket, never from a cache.
+   Upload it again if it is wrong.
 2. Mark the page as verified, which tells a new node that it need not fetch these blocks. The mark is the page's table
    in the ``hash_index``, or before protocol version 6 its copy among the ``verified_pages``.
 3. Move the ledger's first height past the page in one transaction, then delete the blocks.
@@ -33,6 +34,7 @@ from agentworld_node.backup.hash_index import HashIndex, Table
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.reader import FIELD, RESTORE_OBJECTS
 from agentworld_node.backup.segment_writer import writes_segments
+from agentworld_node.backup.snapshot_upload import SnapshotUploader
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.backup.verified_pages import VerifiedPages, count_pages, divergent_history_error
 from agentworld_node.backup.verified_segments import blob_ids_of, verify_segments
@@ -112,6 +114,8 @@ class Pruner:
     def _check_interval(self) -> float:
         if self.bucket.pruning_problem:
             return RETRY_SECONDS
+        if self._has_checked and self._is_missing_history() and not self.pruned.is_damaged:
+            return RETRY_SECONDS  # a backfill can take hours
         has_work = self.pruned.is_damaged or self._is_missing_history() or self._next_page() is not None
         return 0.0 if has_work else CHECK_SECONDS
 
@@ -144,6 +148,7 @@ class Pruner:
         """
         spec = self.pruned.required_spec()
         with self.bucket.open_for_writing(spec) as store:
+            snapshots = SnapshotUploader(ledger=self.ledger, store=store, is_compressed=writes_segments(self.ledger))
             while True:
                 try:
                     async with silence_timeout(CHECK_TIMEOUT_SECONDS):
@@ -159,6 +164,7 @@ class Pruner:
                 first = self._next_page()
                 if first is None:
                     return
+                await snapshots.upload_due(range(first, first + PAGE_ROWS))
                 await self._verify_page(store, first)
                 if self.bucket.spec() != spec or self._next_page() != first or self.pruned.damage:
                     return  # the World or the bucket has changed while we were reading
@@ -175,7 +181,10 @@ class Pruner:
         first = first_on_page(self.ledger.first_height)
         # The node restarts from its snapshots, and the uploader appends to the last block that it has uploaded.
         must_keep = min(self.ledger.retention.oldest_snapshot, self.bucket.uploaded_height)
-        return first if first + PAGE_ROWS <= must_keep else None
+        if first + PAGE_ROWS > must_keep:
+            return None
+        # Missing old snapshots are computed from these blocks, and the bucket needs them. A full disk cannot wait.
+        return first if self.ledger.write_problem or not self.ledger.kept.is_building else None
 
     # Blocks that are already pruned
 

@@ -10,29 +10,28 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from typing import TypeVar
 
-from agentworld_client.bucket.block_segment import PackedBlock, compress, damage_error, packed_size
+from agentworld_client.bucket.block_segment import PackedBlock, damage_error, packed_size
 from agentworld_client.bucket.layout import (
     DAMAGED_OBJECT_REMEDY,
     Row,
     SegmentName,
-    blob_name,
-    compressed_blob_name,
     first_on_page,
     page_name,
     segment_folder,
 )
 from agentworld_client.bucket.object_store import BucketUnreachable, ChecksumRequired, explained_errors
 from agentworld_client.bucket.page_reader import PageReader
-from agentworld_client.bucket.restorable import check_restorable
+from agentworld_client.bucket.restorable import check_restorable, find_newest_height
 from agentworld_client.bucket.source import BucketSource
-from agentworld_core.codec import DEFAULT_LIMIT, decode, encode
+from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
-from agentworld_core.hashing import content_id
 from agentworld_core.ledger.validate import check_committed
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
-from agentworld_core.messages import CommitCertificate, WorldBlock
-from agentworld_node.backup.blob_upload import MAX_CONCURRENT_UPLOADS
+from agentworld_core.membership.revocation import check_revocation
+from agentworld_core.messages import CommitCertificate, Revocation, WorldBlock
+from agentworld_node.backup.blob_upload import MAX_CONCURRENT_UPLOADS, put_blob
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from agentworld_node.backup.ownership import NotOwner
 from agentworld_node.backup.reader import FIELD
@@ -42,6 +41,16 @@ from agentworld_node.ledger.blocks import block_blob_ids
 log = logging.getLogger(__name__)
 
 Step = Callable[[], Awaitable[object]]
+_T = TypeVar("_T")
+
+DOCUMENTS_PER_SCAN = 32
+"""A scan reads this many of the newest directories and as many older ones in turn. The same holds for revocations."""
+
+
+def _select_for_scan(items: Sequence[_T], scan: int) -> list[_T]:
+    older = max(0, len(items) - DOCUMENTS_PER_SCAN)
+    first = scan * DOCUMENTS_PER_SCAN
+    return [*(items[(first + step) % older] for step in range(min(older, DOCUMENTS_PER_SCAN))), *items[older:]]
 
 
 class ReadBack:
@@ -53,6 +62,8 @@ class ReadBack:
         self.writer = SegmentWriter(ledger=index.ledger, store=index.store)
         self.intact_blobs = set[str]()
         self.bytes_read = 0
+        #: The height of the snapshot that ``check_snapshot`` has found intact, or 0.
+        self.snapshot_height = 0
         self._intact = set[SegmentName | str]()
         self.clear_caches()
 
@@ -106,6 +117,9 @@ class ReadBack:
         return await self.attempt(self._read_restore_point)
 
     async def _read_restore_point(self) -> None:
+        if max(len(self._ledger.chain.directories), len(self._ledger.revocations)) > 2 * DOCUMENTS_PER_SCAN:
+            await self._source.block(await find_newest_height(self._source))  # the documents are read in turn
+            return
         chain = await check_restorable(self._source)
         self.intact_blobs.add(self._genesis_hash)
         # These need no second download. Another node may also have uploaded a different revocation of the same key.
@@ -113,23 +127,34 @@ class ReadBack:
         if not chain.warnings:
             self._intact |= {f"directories/{directory.epoch:06d}" for directory in chain.directories}
 
-    async def check_documents(self) -> str:
-        """Check the genesis, the membership directories, the revocations and the current key backup."""
-        carried = self._ledger.chain.carried[1:]
-        directory_ids = await asyncio.to_thread(lambda: [content_id(encode(item.directory)) for item in carried])
+    async def check_documents(self, scan: int = 0) -> str:
+        """Check the genesis, the current key backup, and the directories and revocations for a scan's number."""
+        carried = _select_for_scan(self._ledger.chain.carried[1:], scan)
+        revocations = _select_for_scan(self._ledger.revocations.in_order, scan)
+        directory_ids = await asyncio.to_thread(lambda: [item.content_hash for item in carried])
         damage = await self._check_blobs([self._genesis_hash, *directory_ids])
-        for name, content in list(self._index.documents()):
+        for name, content in list(self._index.documents(carried, revocations)):
             if name not in self._intact:
                 data = content()
                 repair = partial(self._store.put_or_repair, f"{self._genesis_hash}/{name}", data)
                 damage = await self._ensure(partial(self._read_document, name, data), repair, subject=name) or damage
         return damage
 
+    def _is_other_revocation(self, name: str, data: bytes) -> bool:
+        """Return whether another node has uploaded a different, valid revocation of the same key."""
+        latest = self._ledger.chain.directories[-1]
+        try:
+            statement = decode(Revocation, data)
+            check_revocation(statement, latest.directory, forced=True, omitted=latest.omitted)
+        except AgentWorldError:
+            return False
+        return name == f"revocations/{statement.key_id}"
+
     async def _read_document(self, name: str, expected: bytes) -> None:
         path = f"{self._genesis_hash}/{name}"
 
         def compare(data: bytes) -> bytes:
-            if data != expected:
+            if data != expected and not self._is_other_revocation(name, data):
                 raise damage_error(path, "it differs from this node's copy")
             return data
 
@@ -137,26 +162,45 @@ class ReadBack:
             raise NotFound("object not found in the bucket", field=path)
         self._intact.add(name)
 
-    @property
-    def snapshot_height(self) -> int:
-        """The height of the latest snapshot among the uploaded blocks, or 0."""
-        return self._index.height - self._index.height % self._ledger.genesis.parameters.snapshot_interval
-
     async def check_snapshot(self) -> str:
-        """Check the latest snapshot, if this node has it. Otherwise that is left to the other nodes."""
-        return await self._check_blobs(await asyncio.to_thread(self._snapshot_ids, self.snapshot_height))
+        """Check the bucket's last snapshot, after uploading one that is due.
 
-    def _snapshot_ids(self, height: int) -> list[str]:
-        if height < self._ledger.first_height:
-            return []
-        try:
-            block_id, certificate_id = self._ledger.ids_at(height)
-            block = decode(WorldBlock, self._ledger.blob(block_id))
-            block_ids = block_blob_ids(block, block_id=block_id, certificate_id=certificate_id)
-            return [blob_id for blob_id in self._ledger.blobs_at(height) if blob_id not in block_ids]
-        except AgentWorldError as error:
-            log.warning("the scan of the bucket skips a snapshot that this node cannot read: %s", error)
-            return []
+        If it is damaged and this node no longer has it, the node uploads its latest snapshot instead.
+        """
+        snapshots, through = self._index.snapshots, self._index.height
+        latest = through - through % self._ledger.genesis.parameters.snapshot_interval
+        if not latest:
+            return ""
+        failure = await self.attempt(partial(snapshots.upload_new, range(latest, through + 1)))
+        height = max(await snapshots.listed(through), default=0)
+        damage = await self._check_snapshot_at(height) if height else ""
+        if damage and height < latest:
+            snapshots.forget_uploads()
+            await self.attempt(partial(snapshots.upload, latest))  # after a failure, the damage is reported
+            if latest in await snapshots.listed(latest):
+                log.warning("uploaded the snapshot at height %d in place of a damaged one: %s", latest, damage)
+                damage = await self._check_snapshot_at(latest)
+        return damage or failure
+
+    async def _check_snapshot_at(self, height: int) -> str:
+        references, chunk_ids = list[str](), list[str]()
+
+        async def read_header() -> None:
+            block = await asyncio.to_thread(self._ledger.block, height)
+            if block is None:
+                bundle = await self._source.block(height)
+                block = bundle.block
+                await asyncio.to_thread(check_committed, block, bundle.certificate, self._ledger.directory_at(height))
+            references.append(str(block.snapshot_ref))
+
+        async def read_manifest() -> None:
+            chunk_ids.extend(await self._source.chunk_ids(references[0]))
+
+        damage = await self.attempt(read_header) or await self._check_blobs(references)
+        damage = damage or await self.attempt(read_manifest) or await self._check_blobs(chunk_ids)
+        if not damage:
+            self.snapshot_height = height
+        return damage
 
     async def _check_blobs(self, blob_ids: Iterable[str]) -> str:
         new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if blob_id not in self.intact_blobs]
@@ -179,10 +223,10 @@ class ReadBack:
         return data
 
     async def _upload_blob(self, blob_id: str) -> None:
-        name, data = blob_name(blob_id), await asyncio.to_thread(self._ledger.blob, blob_id)
-        if self._index.follows_schedule:
-            name, data = compressed_blob_name(self._genesis_hash, blob_id), await asyncio.to_thread(compress, data)
-        await self._store.put_or_repair(name, data)
+        blob, is_compressed = await asyncio.to_thread(self._ledger.blob, blob_id), self._index.follows_schedule
+        await put_blob(
+            self._store, self._genesis_hash, blob_id=blob_id, blob=blob, is_compressed=is_compressed, replace=True
+        )
 
     async def check_block(self, height: int) -> tuple[int, str]:
         """Check a block with the rest of its segment. Return the first height that this has covered, and the damage."""

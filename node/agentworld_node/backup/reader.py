@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -141,7 +142,15 @@ class BucketReader:
     @property
     def is_suspended(self) -> bool:
         """Whether reads are suspended because the bucket has failed recently."""
-        return bool(self.problem) and asyncio.get_running_loop().time() < self._retry_at
+        return time.monotonic() < self._retry_at
+
+    def suspend_reads(self) -> None:
+        """Suspend reads, for example after one has timed out elsewhere, so that its fallback does not wait as well."""
+        self._retry_at = time.monotonic() + RETRY_SECONDS
+
+    def _clear_problem(self) -> None:
+        if self.problem:
+            self.problem, self._retry_at = "", 0.0
 
     def connect(self, spec: ObjectStoreSpec) -> ObjectStore:
         """Return a store for reading from a bucket. Use it within ``explained_errors``."""
@@ -192,7 +201,7 @@ class BucketReader:
                 raise
             self._record_error(error)
             return None
-        self.problem = ""
+        self._clear_problem()
         return result
 
     def _record_error(self, error: AgentWorldError) -> None:
@@ -201,7 +210,7 @@ class BucketReader:
             log.warning("%s", error)
         self.problem = str(error)
         self._source.forget()
-        self._retry_at = asyncio.get_running_loop().time() + RETRY_SECONDS
+        self.suspend_reads()
 
 
 class RestoreBucket(BucketReader):

@@ -4,6 +4,8 @@ A scan compares listings with the ledger, which finds missing objects cheaply. I
 restore needs, and a few older blocks. Those are read in *rounds*. Each node starts a round at a random height, so that
 the nodes share the work. The rest of the round and the damaged heights are stored in the ledger, because a restart
 must neither reset the round nor hide damage.
+
+After each scan, a *sweep* uploads the older snapshots that are due. It continues where the last one has ended.
 """
 
 from __future__ import annotations
@@ -13,8 +15,10 @@ import dataclasses
 import itertools
 import json
 import logging
+import math
 import random
 import secrets
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
@@ -29,14 +33,21 @@ from agentworld_client.bucket.layout import (
 from agentworld_client.bucket.object_store import ObjectStore, with_replacements
 from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_core.dataclass import dataclass
+from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.backup.index import BucketIndex
 from agentworld_node.backup.read_back import ReadBack
 from agentworld_node.backup.segment_writer import find_gaps
+from agentworld_node.backup.snapshot_upload import INTERVALS_PER_STEP, SnapshotUploader
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
+SCAN_INTERVAL_SECONDS = 3600.0
+GAP_SCAN_SECONDS = 60.0
+"""The interval at which a node checks again the damage that it could not repair."""
+SWEEP_POLL_SECONDS = 5.0
 # A read is one segment, or one block in the layout before protocol version 6.
 HOURLY_OLD_READS = 8
 """The reads of old blocks in one scan. The members share this number, but each makes at least two."""
@@ -44,7 +55,7 @@ MAX_OLD_READS = 128
 """The reads of old blocks in the first scan after a start. The same limit applies to blocks that seem damaged."""
 MAX_OLD_BYTES = 32 * 1024 * 1024
 MAX_RECENT_READS = 1024
-"""The reads of the blocks since the latest snapshot. Any further ones count as old blocks."""
+"""The reads of the blocks since the bucket's last snapshot. Any further ones count as old blocks."""
 MAX_RECENT_BYTES = 256 * 1024 * 1024
 MAX_SCANS_PER_FOLDER = 4
 _FIRST_FOLDER = secrets.randbits(32)
@@ -56,13 +67,18 @@ Check = Callable[[], Awaitable[str]]
 
 @dataclass(frozen=True, kw_only=True)
 class ScanRecord:
-    """The state that a node keeps between its scans. ``unread`` is the rest of the round."""
+    """The state that a node keeps between its scans. ``unread`` is the rest of the round.
+
+    The snapshots up to the height ``swept`` were considered for the bucket with the digest ``swept_bucket``.
+    """
 
     count: int = 0
     unread: Sequence[range] = ()
     damaged: Sequence[range] = ()
     damage: str = ""
     key_digest: str = ""
+    swept: int = 0
+    swept_bucket: str = ""
 
     def encode(self) -> str:
         """Return the record as JSON."""
@@ -82,18 +98,84 @@ def parse_record(text: str) -> ScanRecord:
 
 
 class BucketScanner:
-    """Runs the scans of one node, and keeps their result."""
+    """Runs the scans of one node when they are due, and keeps their result."""
 
     def __init__(self, ledger: Ledger):
         self._ledger = ledger
         self._record = parse_record(ledger.backup_scan)
         self._scanned_spec: ObjectStoreSpec | None = None
         self._last: _Scan | None = None
+        self._scan: asyncio.Task[None] | None = None
+        self._sweep: asyncio.Task[None] | None = None
+        self._is_due, self._is_retry = True, False
+        self._full_scan_at = self._retry_at = math.inf
 
     @property
     def damage(self) -> str:
         """A description of damage that this node could not repair, or an empty string."""
         return self._record.damage and f"{BACKUP_DAMAGED}: {self._record.damage}"
+
+    def becomes_due(self, index: BucketIndex) -> bool:
+        """Return True once when a further scan is due, so that the caller can prepare the index."""
+        now = time.monotonic()
+        if self._is_due or not (index.needs_scan or now >= min(self._full_scan_at, self._retry_at)):
+            return False
+        self._is_due, self._is_retry = True, not index.needs_scan and now < self._full_scan_at
+        return True
+
+    def start_if_due(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
+        """Start a scan in the background if one is due and none is running."""
+        if self._is_due and self._scan is None:
+            self._scan = start_shared_task(self.scan(index, spec, is_retry=self._is_retry), name="scan-bucket")
+
+    async def wait(self, seconds: float) -> None:
+        """Wait for some time, or until the running scan ends."""
+        await (asyncio.sleep(seconds) if self._scan is None else asyncio.wait([self._scan], timeout=seconds))
+
+    def collect(self, index: BucketIndex) -> bool:
+        """Return whether a scan has just ended, and schedule the next. Raises the error of a scan or a sweep."""
+        if self._sweep is not None and self._sweep.done():
+            self._sweep.result()
+            self._sweep = None
+        if self._scan is None or not self._scan.done():
+            return False
+        self._scan.result()
+        self._scan, self._is_due = None, False
+        if not self._is_retry:
+            self._full_scan_at = time.monotonic() + SCAN_INTERVAL_SECONDS
+        self._retry_at = time.monotonic() + GAP_SCAN_SECONDS if index.first_missing or self.damage else math.inf
+        if self._sweep is None:
+            self._sweep = start_shared_task(self.sweep(index), name="upload-old-snapshots")
+        return True
+
+    async def stop(self) -> None:
+        """Cancel the background work. A scan is then due at once."""
+        running = [task for task in (self._scan, self._sweep) if task is not None and task.cancel()]
+        self._scan = self._sweep = None
+        self._is_due, self._is_retry = True, False
+        if running:
+            await asyncio.wait(running)
+
+    async def sweep(self, index: BucketIndex) -> None:
+        """Upload the due snapshots before the recent ones. This waits while the ledger is still rebuilding them."""
+        ledger = self._ledger
+        snapshots = SnapshotUploader(ledger=ledger, store=index.store, is_compressed=index.follows_schedule)
+        end = min(index.height, ledger.retention.oldest_snapshot - 1)
+        step = INTERVALS_PER_STEP * ledger.genesis.parameters.snapshot_interval
+        while (start := max(self._record.swept, ledger.retention.archived)) < end:
+            unbuilt = ledger.kept.next_to_build() or end + 1
+            swept, last = self._record.swept, min(end, start + step, unbuilt - 1)
+            if last <= start or ledger.first_height > start + 1:
+                await asyncio.sleep(SWEEP_POLL_SECONDS)
+                continue
+            await snapshots.upload_due(range(start + 1, last + 1))
+            if self._record.swept == swept:  # otherwise a scan has found a loss meanwhile
+                self._record = dataclasses.replace(self._record, swept=last)
+                await self._save()
+
+    async def _save(self) -> None:
+        if not self._ledger.write_problem:
+            await self._ledger.save_backup_scan(self._record.encode())
 
     async def check_key(self, store: ObjectStore, digest: str) -> None:
         """Write an object if the access key has changed, or an idle world would not notice that it is read-only."""
@@ -107,12 +189,14 @@ class BucketScanner:
             return
         share = max(2, HOURLY_OLD_READS // len(self._ledger.next_directory().members))
         scan, before = _Scan(index, spec), self.damage
-        self._record = await scan.run(self._record, old_reads=share if spec == self._scanned_spec else MAX_OLD_READS)
+        record = await scan.run(self._record, old_reads=share if spec == self._scanned_spec else MAX_OLD_READS)
+        bucket = content_id(f"{spec.url} {spec.bucket} {spec.prefix}".encode())[:16]
+        swept = min(self._record.swept, scan.intact_through) if bucket == record.swept_bucket else 0
+        self._record = dataclasses.replace(record, swept=swept, swept_bucket=bucket)
         self._scanned_spec, self._last = spec, scan if self.damage else None
         if self.damage != before:
             log.warning("%s", self.damage or "the backup is no longer damaged")
-        if not self._ledger.write_problem:
-            await self._ledger.save_backup_scan(self._record.encode())
+        await self._save()
 
 
 class _Scan:
@@ -121,21 +205,21 @@ class _Scan:
     def __init__(self, index: BucketIndex, spec: ObjectStoreSpec):
         self._index, self._ledger, self._reader = index, index.ledger, ReadBack(index, spec)
         self._through = index.height
+        #: The height before the first gap in the segments. The snapshots after it may be lost as well.
+        self.intact_through = index.height
         self._damaged = list[range]()
         self._damage = ""
         self._failed_check: Check | None = None
 
     async def run(self, last: ScanRecord, *, old_reads: int) -> ScanRecord:
         reader, archived = self._reader, self._ledger.retention.archived
-        # A restore ignores the first snapshot, and starts at block 1 until there is a second one.
-        has_snapshot = reader.snapshot_height > self._ledger.genesis.parameters.snapshot_interval
-        recent = range(reader.snapshot_height if has_snapshot else 1, self._through + 1)
         needs_repair = self._through > 0 and bool(await reader.check_restore())
         suspects = await self._compare_listings(last)
         if self._through < archived:  # the bucket ends before the blocks that only it had
             suspects.append(range(self._through + 1, self._through + 2))
-        for check in (reader.check_documents, reader.check_snapshot):
+        for check in (partial(reader.check_documents, last.count), reader.check_snapshot):
             self._note(await check(), check)
+        recent = range(max(1, reader.snapshot_height), self._through + 1)
         skipped = await self._read([recent], reads=MAX_RECENT_READS, size=MAX_RECENT_BYTES)
         suspects = _up_to(_merge([*suspects, *last.damaged]), max(self._through, archived))
         unchecked = await self._read(suspects, reads=MAX_OLD_READS, size=MAX_OLD_BYTES)
@@ -144,7 +228,8 @@ class _Scan:
         if needs_repair:
             self._note(await reader.check_restore(), reader.check_restore)
             reader.clear_caches()
-        self._index.note_intact_blobs(reader.intact_blobs)
+        if not self._index.needs_scan:
+            self._index.snapshots.forget_uploads(intact=reader.intact_blobs)
         if unchecked and not self._damage:
             self._damage = f"the nodes are still checking the blocks from {unchecked[0].start} on"
         return dataclasses.replace(
@@ -236,6 +321,7 @@ class _Scan:
         height = min(max(gap.start, self._ledger.first_height), gap.stop)
         missing = [range(gap.start, height)]
         while height in gap:
+            self.intact_through = min(self.intact_through, height - 1)
             stop = min(last_on_page(height) + 1, gap.stop)
             fill = partial(self._reader.writer.fill_page, first_on_page(height), through=gap[-1])
             if failure := await self._reader.attempt(fill):

@@ -15,7 +15,7 @@ and readers look past the last confirmation.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import (
     PAGE_ROWS,
@@ -48,7 +48,7 @@ class SegmentIndex(BucketIndex):
     follows_schedule = True
 
     def __post_init__(self) -> None:
-        self._writer = SegmentWriter(ledger=self.ledger, store=self.store)
+        self._writer = SegmentWriter(ledger=self.ledger, store=self.store, on_written=self.snapshots.note_segment)
         self._has_marker = False
         self._seen_head: Head | None = None
         self._last_written = 0
@@ -114,7 +114,7 @@ class SegmentIndex(BucketIndex):
         if self.height < self.tip:  # this node was behind the bucket
             await self._adopt(self.tip, self._seen_head)
             return
-        last = self.height
+        first, last = self.height + 1, self.height
         for remaining in reversed(range(MAX_SEGMENTS_PER_HEAD)):
             name = await self._append(last, newest)
             last = name.last
@@ -123,7 +123,8 @@ class SegmentIndex(BucketIndex):
                 self.height = self.tip = self._last_written = last
                 self.on_progress()
             if last == newest:
-                return
+                break
+        await self.snapshots.upload_new(range(first, last + 1))
 
     async def _confirm(self, first: int, head: Head) -> None:
         """Confirm the blocks of one page from ``first`` to ``head``, as far as no other node has done so."""
@@ -177,7 +178,7 @@ class SegmentIndex(BucketIndex):
         self.needs_scan = True
         self._has_marker = False
         self._uploaded_documents.clear()
-        self._writer.forget_uploads()
+        self.snapshots.forget_uploads()
 
     async def _adopt(self, tip: int, head: Head | None) -> None:
         """Record that the bucket has the blocks up to ``tip``, after comparing the last one that this node has."""
@@ -211,8 +212,3 @@ class SegmentIndex(BucketIndex):
             # A segment that contradicts a confirmed block has lost its race, and its writer has stopped.
             if name.first > confirmed or not self._differs(confirmed, await reader.block_id_in(name, confirmed)):
                 raise divergence_error(f"in {name.relative_path}")
-
-    def note_intact_blobs(self, blob_ids: Iterable[str], /) -> None:
-        """Rely on no other blobs than those that a scan has read back."""
-        if not self.needs_scan:
-            self._writer.forget_uploads(intact=blob_ids)

@@ -1,50 +1,45 @@
 """Pack this node's blocks into segments, and upload them together with the blobs that are stored separately.
 
-Separate blobs are those that readers request by hash alone (the genesis, membership directories and snapshots), and
+Separate blobs are those that readers request by hash alone (the genesis and membership directories), and
 the parts of a block that is larger than a segment. They are uploaded first, so a segment in the bucket is complete.
 """
 
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 
-from agentworld_client.bucket.blob_reader import BlobReader
 from agentworld_client.bucket.block_segment import (
     MAX_SEGMENT_BYTES,
     PackedBlock,
-    compress,
     compressed_limit,
     decode_segment,
     encode_segment,
     packed_size,
 )
-from agentworld_client.bucket.layout import SegmentName, compressed_blob_name, first_on_page, last_on_page
+from agentworld_client.bucket.layout import SegmentName, first_on_page, last_on_page
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.segment_reader import SegmentReader
-from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import WorldBlock
 from agentworld_core.world.state import read_rules
-from agentworld_node.backup.blob_upload import upload_blobs
+from agentworld_node.backup.blob_upload import put_blob, upload_blobs
 from agentworld_node.ledger.blocks import block_blob_ids
 from agentworld_node.ledger.ledger import Ledger
 
 SEGMENTS_VERSION = 6
 """The first protocol version that only releases which read segments can run."""
-MAX_REMEMBERED_BLOBS = 16_384
 
 
 def writes_segments(ledger: Ledger) -> bool:
     """Return whether the world's protocol version guarantees that all of its nodes can read segments."""
     chain = ledger.chain
     # A node that only stores blocks has no state from which to read the version.
-    upgrades = [item.directory.rules for item in chain.directories if item.effective_height <= chain.height]
-    return max(chain.parameters.rules, read_rules(chain.tree), *upgrades) >= SEGMENTS_VERSION
+    upgrade = chain.directory_at(chain.height).rules if chain.height else 0
+    return max(chain.parameters.rules, read_rules(chain.tree), upgrade) >= SEGMENTS_VERSION
 
 
 def find_gaps(names: Iterable[SegmentName], first: int, last: int) -> list[range]:
@@ -62,12 +57,8 @@ class SegmentWriter:
 
     ledger: Ledger
     store: ObjectStore
-    # Most chunks of a snapshot are those of the previous one, and need no request. The value is False if the blob may
-    # have been lost since.
-    _uploaded: BoundedDict[str, bool] = dataclasses.field(
-        default_factory=lambda: BoundedDict(max_size=MAX_REMEMBERED_BLOBS)
-    )
-    _last_written: int | None = None
+    on_written: Callable[[SegmentName, int], None] = lambda _name, _size: None
+    """Called with the name and the stored size of each segment."""
 
     async def write(self, first: int, last: int, *, replace: bool = False) -> SegmentName:
         """Upload one segment from height ``first`` on. It ends before ``last`` if it is full or its page ends.
@@ -76,33 +67,14 @@ class SegmentWriter:
         is damaged on this node.
         """
         blocks, separate_ids = await asyncio.to_thread(self._pack, first, min(last, last_on_page(first)))
-        for blob_id in separate_ids if replace else ():
-            self._uploaded.pop(blob_id, None)
-        if separate_ids:
-            is_sure = replace or await asyncio.to_thread(self._knows_bucket, first)
-            await self._upload_separately(separate_ids, checks_first=not is_sure)
+        await upload_blobs(self.ledger, list(dict.fromkeys(separate_ids)), partial(self._put_blob, replace=replace))
         name = SegmentName(first, blocks[-1].height, blocks[-1].block_id)
         path, limit = name.path(self.ledger.genesis_hash), compressed_limit(MAX_SEGMENT_BYTES)
         is_intact = partial(self.store.has_intact, path, partial(decode_segment, name=name), limit=limit)
-        await self.store.put_or_repair(path, await asyncio.to_thread(encode_segment, blocks), is_intact=is_intact)
-        self._last_written = name.last
+        data = await asyncio.to_thread(encode_segment, blocks)
+        await self.store.put_or_repair(path, data, is_intact=is_intact)
+        self.on_written(name, len(data))
         return name
-
-    def forget_uploads(self, *, intact: Iterable[str] = ()) -> None:
-        """Ask the bucket again before relying on a blob that this writer has uploaded, unless it is ``intact``."""
-        self._uploaded.set_all([(blob_id, False) for blob_id in self._uploaded])
-        self._uploaded.set_all((blob_id, True) for blob_id in intact)
-        self._last_written = None
-
-    def _knows_bucket(self, first: int) -> bool:
-        """Return whether a blob that this writer has not uploaded is most likely new, so that asking is a waste."""
-        if self._last_written != first - 1 or list(self._uploaded.values()).count(True) >= MAX_REMEMBERED_BLOBS:
-            return False
-        snapshot_height = first - 1 - (first - 1) % self.ledger.genesis.parameters.snapshot_interval
-        if snapshot_height == 0:
-            return True
-        block = self.ledger.block(snapshot_height)
-        return block is not None and self._uploaded.get(block.snapshot_ref or "", False)
 
     async def fill_page(self, height: int, *, through: int) -> None:
         """Upload the local blocks up to ``through`` that are on the page of ``height``, but in no segment."""
@@ -149,19 +121,6 @@ class SegmentWriter:
         separate_ids = [blob_id for blob_id in self.ledger.blobs_at(height) if blob_id not in blobs]
         return PackedBlock(height, block_id, certificate_id, header.prev_block_hash, blobs), separate_ids, size
 
-    async def _upload_separately(self, blob_ids: Sequence[str], *, checks_first: bool = True) -> None:
-        reader = BlobReader(self.store, self.ledger.genesis_hash)
-
-        async def upload(blob_id: str, blob: bytes) -> None:
-            # A chunk of the state can recur, and each upload would add a version of its object.
-            put = self.store.put_once if checks_first or blob_id in self._uploaded else self.store.put_or_repair
-            name, data = (
-                compressed_blob_name(self.ledger.genesis_hash, blob_id),
-                await asyncio.to_thread(compress, blob),
-            )
-            # The zlib of another node may compress the blob to other bytes.
-            await put(name, data, is_intact=partial(reader.has_compressed, blob_id, size=len(blob)))
-            self._uploaded[blob_id] = True
-
-        new_ids = [blob_id for blob_id in dict.fromkeys(blob_ids) if not self._uploaded.get(blob_id)]
-        await upload_blobs(self.ledger, new_ids, upload)
+    async def _put_blob(self, blob_id: str, blob: bytes, *, replace: bool) -> None:
+        genesis_hash = self.ledger.genesis_hash
+        await put_blob(self.store, genesis_hash, blob_id=blob_id, blob=blob, is_compressed=True, replace=replace)

@@ -36,7 +36,6 @@ from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
-from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -46,9 +45,6 @@ T = TypeVar("T")
 MAX_POLL_SECONDS = 10.0
 # The interval at which a node checks, without a request, whether a segment is due.
 SEGMENT_POLL_SECONDS = 0.5
-SCAN_INTERVAL_SECONDS = 3600.0
-# The interval at which a node checks again the damage that it could not repair.
-GAP_SCAN_SECONDS = 60.0
 # If a block misses its recovery point by more than this, the bucket no longer counts as a complete copy.
 MAX_LAG_SECONDS = 30.0
 # The status names at most this many other worlds in the bucket.
@@ -62,10 +58,7 @@ class BucketUploader(BucketReader):
     restore_bucket: BucketReader | None = None
     """The bucket from which the world was restored, if that is a different one."""
     scanned_spec: ObjectStoreSpec | None = None
-    """The bucket that was last compared with all of this node's blobs.
-
-    It has them all, except for those of new blocks.
-    """
+    """The bucket that was scanned last, unless it has failed since."""
     checksum_required_spec: ObjectStoreSpec | None = None
     """The bucket that has rejected an upload without a checksum. Further uploads to it include checksums."""
     complete_ms: int = 0
@@ -92,7 +85,6 @@ class BucketUploader(BucketReader):
         # The bucket whose worlds were listed last, and the genesis hashes of the other worlds in it.
         self._other_worlds: tuple[ObjectStoreSpec | None, tuple[str, ...]] = (None, ())
         self._uploaded = 0
-        self._silent_until = -math.inf
         self._has_loss = False  # whether segments before the last one are missing
         self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
@@ -184,7 +176,7 @@ class BucketUploader(BucketReader):
             try:
                 if spec is not None:
                     await self._upload_continuously(spec)
-                self.problem = ""
+                self._clear_problem()
             except NotOwner:
                 # `ownership` reports that. A problem can only be that of a read, and lasts until reads are retried.
                 self.scanned_spec, self.problem = None, self.problem if super().is_suspended else ""
@@ -227,11 +219,7 @@ class BucketUploader(BucketReader):
 
         They also wait until this node knows whose blocks the bucket has.
         """
-        return bool(self.problem) or self.ownership.standing is None or time.monotonic() < self._silent_until
-
-    def note_silence(self) -> None:
-        """Suspend reads after one has timed out elsewhere, so that its fallback does not wait for the same bucket."""
-        self._silent_until = time.monotonic() + RETRY_SECONDS
+        return bool(self.problem) or self.ownership.standing is None or super().is_suspended
 
     @property
     def last_readable_height(self) -> int | None:
@@ -317,16 +305,19 @@ class BucketUploader(BucketReader):
         kind = SegmentIndex if await uses_segments(self.ledger, store) else BucketIndex
         return kind(ledger=self.ledger, store=store, settings=self.settings, on_progress=self._clear_problem)
 
-    def _clear_problem(self) -> None:
-        self.problem = ""
-
     async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
         """Keep uploading to the bucket ``spec``, until the World configures another bucket, key or CA bundle."""
         ca_bundle, key_digest = self.ca_bundle, self._key_digest(spec)
+        checked_at = time.monotonic()
 
         def is_current() -> bool:
-            has_same_access = self.ca_bundle == ca_bundle and self._key_digest(spec) == key_digest
-            return self.spec() == spec and has_same_access and self.ownership.is_owner
+            nonlocal checked_at
+            # This reads files. A key that stops working is replaced sooner, because an error also reopens the bucket.
+            if time.monotonic() >= checked_at + MAX_POLL_SECONDS:
+                if (self.ca_bundle, self._key_digest(spec)) != (ca_bundle, key_digest):
+                    return False
+                checked_at = time.monotonic()
+            return self.spec() == spec and self.ownership.is_owner
 
         await self.ownership.require(spec)
         self._urgent = (self.ledger.height, time.monotonic())
@@ -339,7 +330,7 @@ class BucketUploader(BucketReader):
                 if self.ledger.height > 0:
                     await self._upload_and_scan(await self._choose_index(store), spec, is_current)
                 else:
-                    self.problem = ""
+                    self._clear_problem()
                     if not await self.ledger.wait_height(1, seconds=MAX_POLL_SECONDS):
                         return
 
@@ -347,19 +338,13 @@ class BucketUploader(BucketReader):
         """Upload new blocks and run the scans meanwhile, until the settings or the layout change."""
         await index.load()
         await index.upload_documents()  # only later documents are a change of keys
-        scan: asyncio.Task[None] | None = None
-        is_due, is_retry, scanned_height = True, False, 0
-        full_scan_at = retry_at = math.inf
+        scanned_height = 0
         try:
             while is_current():
-                if scan is not None and scan.done():
-                    scan.result()
-                    scan, is_due, scanned_height = None, False, index.height
-                    full_scan_at = full_scan_at if is_retry else time.monotonic() + SCAN_INTERVAL_SECONDS
-                    retry_at = time.monotonic() + GAP_SCAN_SECONDS if index.first_missing or self.damage else math.inf
+                if self._scanner.collect(index):
+                    scanned_height = index.height
                     self._report_scan(index, spec)
-                if not is_due and (index.needs_scan or time.monotonic() >= min(full_scan_at, retry_at)):
-                    is_due, is_retry = True, not index.needs_scan and time.monotonic() < full_scan_at
+                if self._scanner.becomes_due(index):
                     await self._prepare_scan(index, scanned_height)
                 if await index.is_superseded():
                     return
@@ -367,15 +352,13 @@ class BucketUploader(BucketReader):
                     continue
                 # The blocks from before the start are due in a moment, and the bucket is not complete without them.
                 is_starting = index.can_append and index.height < max(1, self._urgent[0])
-                if is_due and scan is None and not is_starting:
-                    scan = start_shared_task(self._scanner.scan(index, spec, is_retry=is_retry), name="scan-bucket")
-                if not is_starting and self.scanned_spec == spec:
-                    self.problem = ""
-                seconds = self._poll_seconds(index)
-                await (asyncio.sleep(seconds) if scan is None else asyncio.wait([scan], timeout=seconds))
+                if not is_starting:
+                    self._scanner.start_if_due(index, spec)
+                    if self.scanned_spec == spec:
+                        self._clear_problem()
+                await self._scanner.wait(self._poll_seconds(index))
         finally:
-            if scan is not None and scan.cancel():
-                await asyncio.wait([scan])
+            await self._scanner.stop()
 
     async def _prepare_scan(self, index: BucketIndex, scanned_height: int) -> None:
         """Find the end of the bucket again, unless the steady appends of segments keep track of it."""
@@ -389,7 +372,8 @@ class BucketUploader(BucketReader):
             self._urgent = (self.ledger.height, time.monotonic())
 
     def _report_scan(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
-        self.scanned_spec, self.problem = spec, ""
+        self.scanned_spec = spec
+        self._clear_problem()
         self._report(index, spec)
         if self.height >= self.ledger.height and not (self.pruning_problem or self.damage):
             self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks

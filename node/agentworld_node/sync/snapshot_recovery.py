@@ -17,6 +17,7 @@ from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.access_file import AccessFile
 from agentworld_node.backup.reader import BucketReader
+from agentworld_node.backup.snapshot_rebuild import rebuild_snapshot
 from agentworld_node.config_files import read_genesis, read_peers, watch_settings
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
@@ -81,7 +82,9 @@ async def recover_snapshot(
         network.set_peers(listed)
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout_seconds
-        while not (await snapshots.repair_snapshot() or await snapshots.start_from_peers()):
+        while not (
+            await snapshots.repair_snapshot() or await snapshots.start_from_peers() or await rebuild_snapshot(bucket)
+        ):
             if clock() >= deadline:
                 if ledger.retention.keeps_history:
                     hint = (

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from agentworld_client.bucket.source import BucketSource
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_core.backoff import Backoff
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_IDS
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
@@ -31,7 +32,7 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_snapshot
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.ledger.validate import check_committed, check_links, check_standalone
-from agentworld_core.membership.directory import check_next_directory
+from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
 from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox
@@ -227,10 +228,10 @@ class StateSync:
     async def start_from_bucket(self, source: BucketSource) -> bool:
         """Start the ledger from the last snapshot in the source, and return whether that succeeded.
 
-        Returns False if the bucket has no snapshot, or fewer than two snapshot intervals of blocks.
+        Returns False if the bucket has no snapshot.
         """
         tip, interval = await source.tip(), self.ledger.genesis.parameters.snapshot_interval
-        height = 0 if tip is None or tip.height < 2 * interval else await source.snapshot_before(tip.height)
+        height = 0 if tip is None else await source.snapshot_before(tip.height)
         if not height:
             return False
         later_directories = (await source.directories())[1:]
@@ -238,13 +239,21 @@ class StateSync:
         while True:
             try:
                 offer = SnapshotOffer(await source.block(height), directory_ids)
-                return await self._start_from(*await self._verify_offer(offer))
+                bundle, directories = await self._verify_offer(offer)
+                await self._download_snapshot(source, str(bundle.block.snapshot_ref))
+                return await self._start_from(bundle, directories)
             except AgentWorldError as error:
                 # The step grows, because many snapshots may share a damaged chunk.
                 if self.ledger.failure is not None or not (earlier := await source.snapshot_before(height - step)):
                     raise
                 log.warning("trying an earlier snapshot than that of block %d in the bucket: %s", height, error)
                 height, step = earlier, 2 * (height - earlier)
+
+    async def _download_snapshot(self, source: BucketSource, reference: str) -> None:
+        """Store a snapshot from the bucket. Through ``content``, a damaged chunk would suspend all further reads."""
+        blob_ids = [reference, *await source.chunk_ids(reference)]
+        async for blob in fetch_ahead(source.blob, await asyncio.to_thread(self.ledger.missing_or_corrupt, blob_ids)):
+            await self.ledger.store_blobs([blob])
 
     async def _start_from(self, bundle: BlockBundle, directories: Sequence[Directory]) -> bool:
         """Download a verified block's snapshot, and start the ledger from it.
@@ -310,7 +319,10 @@ class StateSync:
         await self._store_results(bundle)
         try:
             await self._store_snapshot(bundle.block)
-        except (NotFound, BucketUnavailable) as error:
+        except AgentWorldError as error:
+            # Without peers, the block comes from the bucket, which has only some snapshots.
+            if not isinstance(error, NotFound | BucketUnavailable) and self.content.requester.network.connected():
+                raise
             log.info("the snapshot at height %d is no longer available: %s", bundle.block.height, error)
         await self.ledger.add(bundle, links)
 
@@ -341,7 +353,7 @@ class StateSync:
         """Load a sequence of membership directories, verifying that the governance keys of each have signed the
         next.
         """
-        directories = [self.ledger.genesis.directory]
+        chain = DirectoryChain(self.ledger.genesis.directory)
         fetched = dict[str, bytes]()
         for index, blob_id in enumerate(content_ids):
             is_stored = not self.ledger.missing_or_corrupt([blob_id])
@@ -351,11 +363,11 @@ class StateSync:
                 fetched = await self.content.fetch_some(content_ids[index : index + (MAX_IDS if fetched else 1)])
             data = self.ledger.blob(blob_id) if is_stored else fetched[blob_id]
             directory = decode(Directory, data, limit=MAX_BLOB_BYTES)
-            check_next_directory(directories[-1], directory)
+            chain.append(directory)
             if not is_stored:
                 await self.ledger.store_blobs([data])
-            directories.append(directory)
-        return directories
+            await asyncio.sleep(0)  # there may be thousands, so let other tasks run
+        return chain.verified
 
     def _restore_chain(self, bundle: BlockBundle, directories: Sequence[Directory]) -> ChainState:
         """Build the chain state from a stored snapshot, and load its modules into the sandbox in advance."""

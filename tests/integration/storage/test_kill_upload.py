@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_cli.bucket_restore import open_restore_job
+from agentworld_client.bucket.snapshot_search import list_snapshots
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_supervisor.ports import free_port
@@ -118,8 +119,9 @@ async def check_restore(folder: Path, port: int, *, reported: int) -> None:
         report = await job.into(Path(tempfile.mkdtemp(dir=folder)) / "world")
         assert report.height >= reported
         assert report.block_hash == block_hash_of(chain.bundles[report.height - 1].block)
+        listed = await list_snapshots(job.source._store, trusted, up_to=reported, interval=1)
         for height, bundle in enumerate(chain.bundles[:reported], 1):
-            snapshot = snapshot_of(chain, height) if bundle.block.snapshot_ref else []
+            snapshot = snapshot_of(chain, height) if bundle.block.snapshot_ref and height in listed else []
             for blob_id in {*needed_blobs(chain, height).values(), *snapshot}:
                 await job.source.blob(blob_id, height=height)
 

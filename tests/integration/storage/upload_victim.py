@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.backup import uploader
+from agentworld_node.backup import snapshot_upload, uploader
 from agentworld_node.backup.schedule import Backlog, Turn
 from agentworld_node.ledger.ledger import Ledger
 from tests.integration.buckets import create_uploader
@@ -34,6 +34,7 @@ async def serve(folder: Path, port: int) -> None:
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
     monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
     monkeypatch.setattr(Turn, "looks_first", True)  # otherwise this step is skipped at random
+    monkeypatch.setattr(snapshot_upload, "is_worth_keeping", lambda **_: True)  # the blocks are tiny
     ledger = Ledger.open(folder / "data", chain.genesis)
     bucket = create_uploader(ledger, folder, port=port)
     bucket.settings.content = dataclasses.replace(bucket.settings.content, recovery_point_ms=100)

@@ -170,7 +170,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
 
     store.answer = answer
     ledger: Any = SimpleNamespace(
-        genesis=SimpleNamespace(world_id="aurora"),
+        genesis=SimpleNamespace(world_id="aurora", parameters=SimpleNamespace(snapshot_interval=256)),
         genesis_hash="cd" * 32,
         backup_scan="",
         chain=SimpleNamespace(carried=[]),
@@ -187,7 +187,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     bucket = BucketUploader(
         ledger=ledger, settings=settings_of(storage=storage, recovery_point_ms=1000, secrets_folder=str(secrets))
     )
-    bucket._scanner = AsyncMock(damage="")  # the blocks are made up
+    bucket._scanner.scan = bucket._scanner.sweep = AsyncMock()  # the blocks are made up
     filling = asyncio.create_task(bucket.run())
     await eventually(lambda: bucket.is_complete, what="the whole bucket")
     filling.cancel()

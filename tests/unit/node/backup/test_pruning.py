@@ -25,7 +25,16 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.world.actions import sign_action
-from agentworld_node.backup import index, pruned_history, pruning, schedule, segment_index, uploader, verified_pages
+from agentworld_node.backup import (
+    index,
+    pruned_history,
+    pruning,
+    scan,
+    schedule,
+    segment_index,
+    uploader,
+    verified_pages,
+)
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
@@ -154,7 +163,8 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, prefix, **__: other if "other" in prefix else store)
     use_small_pages(monkeypatch)
     for module, names in (
-        (uploader, ("MAX_POLL_SECONDS", "GAP_SCAN_SECONDS", "RETRY_SECONDS")),
+        (uploader, ("MAX_POLL_SECONDS", "RETRY_SECONDS")),
+        (scan, ("GAP_SCAN_SECONDS",)),
         (index, ("READ_BACK_DELAY_SECONDS",)),
         (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
         (pruned_history, ("OUTAGE_SECONDS",)),
@@ -444,10 +454,14 @@ async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWo
 
 
 @pytest.mark.slow
-async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: PruningWorld) -> None:
+async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
+    pruned: PruningWorld, store: MemoryStore
+) -> None:
     await pruned.validator.stop()
     material = pruned.world.material
-    lose_blob(material.node_folder("v0") / "data", str(pruned.bundles[8].block.snapshot_ref))
+    reference = str(pruned.bundles[8].block.snapshot_ref)
+    lose_blob(material.node_folder("v0") / "data", reference)
+    await store.delete_async([item["path"] for item in store.list().collect() if reference in item["path"]])
     with pytest.raises(HistoryMissing) as lost:
         await pruned.start("v0")
     await recover_snapshot(material.config("v0"), lost.value, network=pruned.world.network("v0"), timeout_seconds=5)

@@ -57,7 +57,7 @@ def object_of_block_3(kind: type[BucketIndex]) -> str:
 @both_layouts
 async def test_every_kind_of_object_is_repaired(bucket: Bucket, kind: type[BucketIndex], fault: str) -> None:
     node, before = await fill(bucket, kind), dict[str, bytes]()
-    snapshot = chain().bundles[-1].block.snapshot_ref, node.ledger.blobs_at(18)[-1]
+    snapshot = node.ledger.snapshot_blobs(chain().bundles[-1].block)
     blob_ids = (node.ledger.genesis_hash, *snapshot, node.ledger.blobs_at(2)[-1])
     for part in ("/keys/", "/directories/", object_of_block_3(kind), *(f"/{blob_id}" for blob_id in blob_ids)):
         before |= await damage(bucket, part, fault)

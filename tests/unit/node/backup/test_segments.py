@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from obstore.store import MemoryStore
@@ -22,7 +22,7 @@ from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.errors import NotFound, TooLarge
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup import index, segment_index, segment_writer
+from agentworld_node.backup import index, segment_index, segment_writer, snapshot_upload
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Turn
@@ -128,6 +128,7 @@ def bucket(
     for module in (layout, page_reader, segment_reader, index, segment_index):
         monkeypatch.setattr(module, "PAGE_ROWS", 8)
     monkeypatch.setattr(index, "READ_BACK_DELAY_SECONDS", 0)
+    monkeypatch.setattr(snapshot_upload, "is_worth_keeping", lambda **_: True)  # the blocks are tiny
     return Bucket(tmp_path_factory.mktemp("ledgers"), ledgers)
 
 
@@ -173,19 +174,6 @@ async def test_another_node_confirms_the_blocks_with_one_download(bucket: Bucket
     bucket.downloads.clear()
     await other.refresh()
     assert (other.height, len(bucket.downloads)) == (6, 1)
-
-
-async def test_only_a_new_writer_asks_whether_the_parts_of_a_snapshot_exist(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node = await bucket.filled(4)
-    checked_put = AsyncMock(wraps=bucket.put_once)
-    monkeypatch.setattr(bucket, "put_once", checked_put)
-    await node.upload_through(7)
-    assert await bucket.source().blob(chain().bundles[5].block.snapshot_ref)
-    checked_put.assert_not_called()
-    await bucket.filled(9)
-    checked_put.assert_called()
 
 
 async def test_the_valid_blocks_of_a_second_copy_do_not_allow_pruning(bucket: Bucket) -> None:

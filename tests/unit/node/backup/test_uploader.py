@@ -15,6 +15,7 @@ import pytest
 from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.bucket.layout import blob_name
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.manifests.delivery_spec import SecretName
@@ -22,7 +23,7 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
-from agentworld_node.backup import index, schedule, segment_index, segment_writer, uploader
+from agentworld_node.backup import index, scan, schedule, segment_index, segment_writer, snapshot_upload, uploader
 from agentworld_node.consensus import validator
 from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
@@ -56,6 +57,7 @@ def store(monkeypatch: pytest.MonkeyPatch, layout: str) -> MemoryStore:
     monkeypatch.setattr(schedule, "MAX_TAKEOVER_SECONDS", 0.05)
     for module in (index, segment_index):
         monkeypatch.setattr(module, "READ_BACK_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(snapshot_upload, "is_worth_keeping", lambda **_: True)  # the blocks are tiny
     if layout == "blobs":
         monkeypatch.setattr(segment_writer, "SEGMENTS_VERSION", 99)
     return store
@@ -130,14 +132,14 @@ async def test_status_names_the_other_worlds_in_the_configured_bucket(
 
 @pytest.fixture
 def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(uploader, "SCAN_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(scan, "SCAN_INTERVAL_SECONDS", 0.0)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("comparing_always")
 @old_layout
 async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: RunningNode) -> None:
-    removed = min(names(store))
+    removed = blob_name(filling.node.ledger.blobs_at(1)[2])
     await store.delete_async(removed)
     await eventually(lambda: removed in names(store), what="the removed object")
 
@@ -194,6 +196,18 @@ async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: Memor
     assert await filling.node.content.fetch(filling.node.content.expect_results([block])[:1]) == {
         block.journal_ref: expected
     }
+
+
+@pytest.mark.slow
+async def test_a_running_node_rebuilds_a_snapshot_that_the_bucket_lacks(
+    store: MemoryStore, filling: RunningNode
+) -> None:
+    ledger = filling.node.ledger
+    chunk_id = ledger.snapshot_blobs(next(ledger.snapshot_blocks()))[-1]
+    ledger._world.delete([chunk_id])
+    await store.delete_async(f"{ledger.genesis_hash}/blobs/{chunk_id}.gz")
+    ledger.on_damaged(chunk_id)
+    await eventually(lambda: ledger.has_blob(chunk_id), what="the rebuilt chunk")
 
 
 @pytest.mark.slow

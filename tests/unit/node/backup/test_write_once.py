@@ -17,7 +17,7 @@ from agentworld_client.bucket.object_store import MAX_REPLACEMENTS, OverwriteRef
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.errors import NotAvailable, NotFound
-from agentworld_node.backup import segment_writer
+from agentworld_node.backup import blob_upload, segment_writer
 from agentworld_node.backup.hash_index import HashIndex
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from agentworld_node.backup.reader import download_blob
@@ -49,7 +49,7 @@ def locked(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> Bucket:
 
 
 def use_another_zlib(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (block_segment, segment_writer):
+    for module in (block_segment, blob_upload):
         monkeypatch.setattr(module, "compress", lambda data: zlib.compress(data, 0, wbits=31))
 
 
@@ -197,11 +197,13 @@ async def test_a_page_that_was_copied_too_early_ends_the_restore_with_a_warning(
         await bucket.source().blocks(13)
 
 
+@pytest.mark.parametrize("fault", ["lost", "corrupt"])
 async def test_a_node_starts_from_an_earlier_snapshot_if_the_copy_lacks_the_last(
-    bucket: Bucket, tmp_path: Path
+    bucket: Bucket, tmp_path: Path, fault: str
 ) -> None:
     await (await bucket.filled(18)).upload_documents()
-    await bucket.lose(chain().bundles[17].block.snapshot_ref)
+    (chunk_id,) = await bucket.source().chunk_ids(chain().bundles[17].block.snapshot_ref)
+    await (bucket.lose(chunk_id) if fault == "lost" else damage(bucket, chunk_id))
     source = bucket.source()
 
     async def read(ids: list[str], heights: dict[str, int]) -> dict[str, bytes]:
