@@ -98,7 +98,7 @@ EVENT_DESCRIPTIONS = {
     ),
     "proposal.applied": "A proposal was applied. Its changes take effect in the next block.",
     "proposal.rejected": "A proposal was rejected.",
-    "manifest.updated": "The world manifest has changed.",
+    "manifest.updated": "The world manifest has changed. If the proposal sets a fuel limit, it is in `fuel_limit`.",
     "module.registered": "A module version was registered, and can now be activated.",
     "module.upgraded": "A module version was registered as the successor of `from_version`, and can now be activated.",
     "module.activated": "A module version was activated.",

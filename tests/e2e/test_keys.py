@@ -138,6 +138,12 @@ def test_an_agent_key_is_replaced_and_then_banned(aurora: RunningWorld) -> None:
     aurora.wait_reasons("KeyAssigned", "AgentBanned")
     namespace.kubectl("delete", "agentkey", agent_id)
     assert not asyncio.run(is_accepted(new, "agent.register", position=[0, 0]))
+
+    # The limits of the World take the same path through proposals.
+    limits = '{"spec": {"governance": {"fuelLimit": 20000000, "maxStateBytes": 268435456}}}'
+    namespace.kubectl("patch", "aw", "aurora", "--type=merge", "-p", limits)
+    namespace.kubectl("wait", "aw/aurora", "--for=condition=LimitsApplied", f"--timeout={TIMEOUT_SECONDS}s")
+    assert "the fuel limit is 20000000" in namespace.condition("aw", "aurora", "LimitsApplied")["message"]
     asyncio.run(verify(url))
 
 

@@ -172,6 +172,10 @@ async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fue
         await dev.says('dice.fell {"number": 568}')  # the test vector for beat 1
         await dev.says("fuel limit of 20000000")
         await dev.says("to see the line")
+        await dev.says("has reached 20,000,000 of 20,000,000")
+        async with session(dice, tmp_path / "again", "--fuel-limit", "30000000") as again:
+            await again.says("is active")
+            await dev.says("fuel limit of 30000000")
     (log,) = (tmp_path / "share/agentworld/.dev").glob("*/nodes/*/log")
     (line,) = [line for line in log.read_text(encoding="utf-8").splitlines() if "out of fuel" in line]
     assert re.search(r"dice ran out of fuel at File .*dice.py.*, line 7, in spin", line)

@@ -117,10 +117,12 @@ async def open_session(
             for helper in create_helpers(signer, DEV_AGENT_PREFIX)
         ]
         origins = Origins(world_dir, gateway, is_own_world=world_dir == own_dir, is_named=is_named)
-        fuel = DevFuel(client, output, own_dir=own_dir if world_dir == own_dir else None)
+        session = DevSession(
+            client, gateway, agents, output, origins=origins, own_dir=own_dir if world_dir == own_dir else None
+        )
         if fuel_limit is not None:
-            await fuel.set_limit(fuel_limit)
-        yield DevSession(client, gateway, agents, output, origins=origins, fuel=fuel)
+            await session.fuel.set_limit(fuel_limit)
+        yield session
 
 
 class WatchedFile:
@@ -154,7 +156,7 @@ class DevSession:
         output: Output,
         *,
         origins: Origins,
-        fuel: DevFuel,
+        own_dir: Path | None = None,
     ):
         self._client = client
         self._origins = origins
@@ -170,7 +172,7 @@ class DevSession:
         self._reported_tables: set[tuple[str, str]] = set()
         self._failure_hints = FailureHints(client, gateway)
         self._migrations = MigrationReports(client, output, world_dir=origins.folder)
-        self.fuel = fuel
+        self.fuel = DevFuel(client, output, own_dir=own_dir)
         self.prints = RulePrints(PrintWorker(gateway), output)
 
     async def watch(self, sources: Sequence[WatchedFile], *, prune: bool) -> None:

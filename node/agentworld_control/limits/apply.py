@@ -1,7 +1,7 @@
 """Bring the limits that a World declares into effect: propose, dry-run, approve and apply.
 
 Like the deployment of a module, this is level-based, and can be cancelled at any point. Each limit has its own
-proposal, with the same change set as its command. A proposal by a key holder or another party is therefore advanced too.
+proposal, with the same change set as its command. A proposal by a key holder or another party is advanced too.
 """
 
 from __future__ import annotations

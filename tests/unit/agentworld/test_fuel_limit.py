@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from agentworld.testing import NativeScript, call
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_cli.app import app
 from agentworld_client.errors import VerificationFailed
@@ -123,3 +124,12 @@ def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tm
     with pytest.raises(VerificationFailed, match=r"(?s)height 2.*CPython.*crowd.count.*fuel_limit above 10_000_000"):
         world.export(tmp_path / "run.tar")
     assert not (tmp_path / "run.tar").exists()
+
+
+def test_a_unit_test_shows_the_fuel_and_can_have_the_limit_of_its_world(tmp_path: Path) -> None:
+    (tmp_path / "crowd.py").write_text(CROWD)
+    rules = {kind: entries[0][1] for kind, entries in NativeScript(tmp_path / "crowd.py").script.actions.items()}
+    with pytest.raises(AssertionError, match="pass it as fuel_limit"):
+        call(rules["crowd.count"], {}, {"up_to": 50_000})
+    assert 10**7 < (call(rules["crowd.count"], {}, {"up_to": 50_000}, fuel_limit=10**8).fuel_used or 0) < 10**8
+    assert len(call(rules["crowd.exceed"], {}, {"limit": "events"}, fuel_limit=10**8).events) == 65

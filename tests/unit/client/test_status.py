@@ -14,6 +14,7 @@ from agentworld_client.status import (
     Epoch,
     EvidenceSummary,
     FailingRule,
+    FuelUse,
     Head,
     LastAlert,
     MemberRevocations,
@@ -108,6 +109,7 @@ DOCUMENT: dict[str, Any] = {
         "bucket_other_worlds": ["ef" * 32],
     },
     "state": {"bytes": 4096, "limit_bytes": 65536},
+    "fuel": {"limit": 9, "modules": [{"module_id": "lake", "peak": 5, "limit": 8}]},
     "evidence": [
         {
             "hash": "9" * 64,
@@ -216,6 +218,8 @@ STATUS = NodeStatus(
     bucket_other_worlds=("ef" * 32,),
     state_bytes=4096,
     state_limit_bytes=65536,
+    fuel_limit=9,
+    fuel_uses=(FuelUse(module_id="lake", peak=5, limit=8),),
     evidence=(
         EvidenceSummary(
             hash="9" * 64,

@@ -13,6 +13,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import embedded_state, export_fork_state
 from agentworld_core.messages import genesis_module
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.operator.harness import Harness
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "modules" / "counter"
@@ -169,8 +170,8 @@ async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: Sna
 @pytest.mark.parametrize(
     ("spec", "version", "limit"),
     [
-        ({}, 6, 0),
-        ({"image": {"pullPolicy": "Always"}}, 6, 0),
+        ({}, MAX_PROTOCOL_VERSION, 0),
+        ({"image": {"pullPolicy": "Always"}}, MAX_PROTOCOL_VERSION, 0),
         ({"image": {"tag": "older"}}, 3, 0),
         ({"image": {"tag": "newer"}, "genesis": {"rules": 5}}, 5, 0),
         ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, 4, 2**33),
@@ -188,11 +189,11 @@ async def test_a_pinned_image_gets_the_protocol_version_of_an_earlier_release(
     assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
 
 
-async def test_an_edited_state_limit_points_to_the_proposal_command(text_snapshot: SnapshotAssertion) -> None:
+async def test_an_edited_state_limit_points_to_the_field_for_running_worlds(text_snapshot: SnapshotAssertion) -> None:
     harness = Harness()
     for limit in (2**30, 2**31):
         harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"maxStateBytes": limit})
         await harness.settle()
     message = harness.message("World", "aurora", "FieldsEffective")
-    assert "agentworld proposal state-limit" in message
+    assert "spec.governance.maxStateBytes" in message
     assert message == text_snapshot

@@ -22,6 +22,7 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.agent_keys import is_banned, read_registration
 from agentworld_core.world.modules.capacity import state_limit
+from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_node.ledger.state_view import StateView
 from agentworld_node.node import Node
 from agentworld_sandbox import WasmSandbox
@@ -176,12 +177,14 @@ def test_each_step_prints_a_next_command_that_works(
     assert other.stderr == text_snapshot
 
 
-def test_the_state_limit_is_changed_by_a_proposal(node: Node, gov: tuple[str, str]) -> None:
+def test_the_limits_are_changed_by_proposals(node: Node, gov: tuple[str, str]) -> None:
     refused = invoke("proposal", "state-limit", "256MB", *gov)
     assert refused.exit_code != 0
     assert "256Mi" in refused.output
     approve_and_apply(done("proposal", "state-limit", "1.5Gi", *gov)["proposal"], gov)
     assert state_limit(node.ledger.chain.tree) == 1536 * 1024 * 1024
+    approve_and_apply(done("proposal", "fuel-limit", "20000000", *gov)["proposal"], gov)
+    assert fuel_limit_of(node.ledger.chain.tree) == 20_000_000
 
 
 def test_key_is_required_without_a_local_world(node: Node) -> None:

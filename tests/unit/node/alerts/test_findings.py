@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.status import MemberRevocations, Reconciliation
+from agentworld_client.status import FuelUse, MemberRevocations, Reconciliation
 from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
 from agentworld_core.consensus.status import COMPARING, IDLE, STORAGE_FULL, WriteProblem
 from agentworld_core.manifests.delivery_spec import RevocationSpec
@@ -123,7 +123,9 @@ async def test_a_damaged_backup_is_reported(node: RunningNode, monkeypatch: pyte
     assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["backup_damaged"]
 
 
-async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_nearly_full_state_and_an_expensive_call_are_reported(
+    node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert node.node.alerts is not None
     delivery = node.node.alerts.delivery
     await eventually(node.node.revocation_comparer.raises_world_alerts)
@@ -132,6 +134,10 @@ async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: p
     (finding,) = delivery.find(delivery.settings.content.revocation)
     assert (finding.node_id, finding.code) == ("aurora", "state_nearly_full")
     assert "100 %" in finding.message
+    for peak, codes in ((5_000_000, []), (5_000_001, ["fuel_use_high"])):
+        uses = (FuelUse(module_id="lake", peak=peak, limit=10_000_000),)
+        monkeypatch.setattr(type(node.node.ledger), "fuel_uses", uses)
+        assert [item.code for item in delivery.find(delivery.settings.content.revocation)][1:] == codes
 
 
 async def test_action_counts_as_waiting_while_the_node_may_not_vote(

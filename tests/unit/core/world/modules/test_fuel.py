@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.errors import ActionNotTaken
+from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.execution import STEP_FUEL
 from agentworld_core.world.modules.fuel import (
     DEFAULT_FUEL_LIMIT,
@@ -13,12 +15,21 @@ from agentworld_core.world.modules.fuel import (
     MAX_FUEL_LIMIT,
     MAX_LARGE_FUEL_LIMIT,
     MIN_FUEL_LIMIT,
+    fuel_limit_of,
 )
 from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
-from agentworld_core.world.state import FUEL_LIMITS, LARGE_RUNS, MAX_PROTOCOL_VERSION, SCALED_COUNTS, FuelRecord
-from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, Program, failing, payload_of
+from agentworld_core.world.modules.state_records import read_manifest
+from agentworld_core.world.state import (
+    FUEL_LIMITS,
+    GOVERNED_FUEL,
+    LARGE_RUNS,
+    MAX_PROTOCOL_VERSION,
+    SCALED_COUNTS,
+    FuelRecord,
+)
+from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, Program, failing, payload_of
 
 PLACE = 'File "lake.py", line 3, in fish'
 MIB = 1024 * 1024
@@ -205,3 +216,48 @@ def test_the_failure_names_the_setting_that_would_help(options: dict[str, int], 
     world = create_world(failing("out_of_fuel"), **options)
     world.move("ada")
     assert [failure["detail"] for failure in failures_of(world)] == [f"it needs more than {detail}"]
+
+
+@pytest.mark.parametrize(("rules", "field"), [(LARGE_RUNS, "genesis"), (GOVERNED_FUEL, "governance")])
+def test_a_client_corrects_the_remedy_that_older_versions_have_hashed(rules: int, field: str) -> None:
+    world = create_world(failing("out_of_fuel"), rules=rules)
+    assert world.move("ada").peak_fuel == {"lake": DEFAULT_FUEL_LIMIT}
+    detail = failures_of(world)[0]["detail"]
+    assert f"(spec.{field}.fuelLimit)" in detail
+    assert str(ActionNotTaken("rule_failed", detail)).count("spec.governance.fuelLimit") == 1
+
+
+def test_a_proposal_changes_the_limit_from_the_next_block_and_its_events_replay() -> None:
+    world = create_world(lambda _: {}, rules=GOVERNED_FUEL)
+    proposal = {"proposal": world.propose({"fuel_limit": 40_000_000})}
+    world.do(AUTHOR, "proposal.shadow", proposal)
+    world.do(APPROVER, "proposal.approve", proposal)
+    before = world.tree
+    result = world.step(
+        world.signed(AUTHOR, "proposal.apply", proposal), world.signed("ada", "agent.move", {"to": [9, 9]})
+    )
+    assert dict(replay_events(before, result.events).items(b"")) == dict(result.tree.items(b""))
+    world.decide({"patch": [{"set": {"path": ["fuel_limit"], "value": 5}}]})  # a world may use this key for itself
+    world.move("ada")
+    limits = [(call.limits.fuel, call.limits.output_bytes) for call in world.sandbox.calls]
+    assert limits == [(DEFAULT_FUEL_LIMIT, 65_536), (40_000_000, 262_144)]
+
+
+def test_governance_works_at_both_ends_of_the_range_while_every_call_fails() -> None:
+    world = GovernedWorld(rules=GOVERNED_FUEL)
+    everything = [{"event_kinds": ["*"]}, {"action_kinds": ["*"], "stage": "pre_action"}]
+    limits = {**LIMITS, "max_gas": DEFAULT_FUEL_LIMIT}
+    world.install(
+        "lake", failing("out_of_fuel"), kind="reducer", exports=["reduce"], subscriptions=everything, limits=limits
+    )
+    for limit in (MIN_FUEL_LIMIT, MAX_FUEL_LIMIT, DEFAULT_FUEL_LIMIT):
+        report = world.report(world.decide({"fuel_limit": limit}))
+        assert (fuel_limit_of(world.tree), bool(report["warnings"])) == (limit, limit != MAX_FUEL_LIMIT)
+
+
+@pytest.mark.parametrize("limit", [0, MIN_FUEL_LIMIT - 1, MAX_FUEL_LIMIT + 1, "20000000", True, None])
+def test_an_invalid_limit_cannot_be_proposed(limit: Any) -> None:
+    for rules, message in ((GOVERNED_FUEL, "must be"), (LARGE_RUNS, "is not a known field")):
+        world = GovernedWorld(rules=rules)
+        payload = {"base": read_manifest(world.tree).hash, "changes": {"fuel_limit": limit}}
+        assert world.do(AUTHOR, "proposal.create", payload).message.startswith(f"changes.fuel_limit: {message}")
