@@ -240,7 +240,7 @@ spec:
                   message: 'is not a public key: use the 64 hex digits that `agentworld keys show FILE` prints'
               revoked:
                 description: Keys that must no longer be trusted. Add an entry to revoke a key. Entries cannot be changed
-                  or removed, except that you may remove an id that is listed in status.unknownKeyIds.
+                  or removed, except that you may remove an id that is listed in status.unknownKeyIds or status.archivedKeyIds.
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: map
@@ -445,6 +445,16 @@ spec:
                   type: string
                   maxLength: 32
                   pattern: ^[0-9a-f]{32}$
+              archivedKeyIds:
+                description: Ids in spec.revoked that may be removed to make room. The ledger records these old revocations
+                  permanently.
+                type: array
+                maxItems: 256
+                x-kubernetes-list-type: set
+                items:
+                  type: string
+                  maxLength: 32
+                  pattern: ^[0-9a-f]{32}$
               failures:
                 description: Deprecated. Never set. Use the Degraded condition instead.
                 type: integer
@@ -477,6 +487,7 @@ spec:
           message: 'the key for this generation already exists: increment generation when you change publicKey'
           fieldPath: .spec.publicKey
         - rule: oldSelf.spec.revoked.all(o, self.spec.revoked.exists(n, n.keyId == o.keyId) || (has(oldSelf.status) && has(oldSelf.status.unknownKeyIds)
-            && o.keyId in oldSelf.status.unknownKeyIds))
+            && o.keyId in oldSelf.status.unknownKeyIds) || (has(oldSelf.status) && has(oldSelf.status.archivedKeyIds) && o.keyId
+            in oldSelf.status.archivedKeyIds))
           message: an entry of revoked cannot be removed, because a revocation is permanent
           fieldPath: .spec.revoked

@@ -296,7 +296,7 @@ async def _check_without_identity(
 ) -> None:
     for warning in (await check_restorable(source, height=height)).warnings:
         _warn(warning)
-    if await source.sealed_keys():
+    if await source.sealed_keys(limit=1):
         _warn("the keys and manifests were not checked. Add --identity FILE to check that the world can be restored")
     elif any(world.spec.backup.recipients for world in _worlds_in(documents)):
         remedy = "restore keys/ from a copy of the bucket, or start the world so that its nodes upload the keys again"

@@ -53,8 +53,7 @@ def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answ
                 *_link_problems(node_status),
                 *_proposer_problems(node_status, world),
                 *_failing_rules(node_status, world),
-                # This node is usually a gateway, whose forecast would contradict that of the world's validators.
-                *([("disk", describe_time_left(node_status.storage_seconds_left))] if world is None else []),
+                *_disk(node_status),
                 ("clocks", _summarize_clocks(node_status)),
                 # The listed peers do not include gateways, because no node depends on them.
                 ("peers", f"{len(document['peers']['connected'])} connected, {document['peers']['expected']} listed"),
@@ -75,6 +74,12 @@ def _backfill(status: NodeStatus, world: WorldState | None) -> list[tuple[str, s
     progress = describe_backfill(status.bucket_needed_blocks, status.bucket_needed_ms)
     damage = [("bucket", status.bucket_problem)] if status.bucket_damaged else []
     return [("history", f"{progress}; the bucket is needed unless a peer has them"), *damage]
+
+
+def _disk(status: NodeStatus) -> list[tuple[str, str]]:
+    """Return a row about the node's volume. A gateway keeps few blocks, so its forecast says nothing about a world."""
+    is_relevant = "storage" in status.roles or "validator" in status.roles or status.storage_seconds_left == 0
+    return [("disk", describe_time_left(status.storage_seconds_left))] if is_relevant else []
 
 
 def _throttled_players(status: NodeStatus) -> list[tuple[str, str]]:
@@ -121,7 +126,7 @@ def _summarize_clocks(status: NodeStatus) -> str:
 
 
 def _summarize_revocations(status: NodeStatus) -> str:
-    count = len(status.revoked)
+    count = max(status.revoked_count, len(status.revoked))
     return f"{count} revoked key{'' if count == 1 else 's'}, {describe_revocation_sync(status.reconciliation)}"
 
 

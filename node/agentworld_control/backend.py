@@ -6,18 +6,23 @@ namespace.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Protocol
 
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
+from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import Directory, KeyEntry, Revocation
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
+
+MAX_REVOCATION_BYTES = 96 * 1024
+"""``kubectl apply`` copies a Secret into an annotation of at most 256 KiB, which must also hold the keys."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,10 +31,38 @@ class SignedDocuments:
 
     ``revocations`` are keyed by the ID of the revoked key. ``directory`` is the next membership directory, which is not
     active yet, or None if no change is pending.
+
+    When they are stored, the most important revocations come first, and a backend with little room may leave out the
+    last ones. ``expired`` names the revocations that are in the ledger and too old to be stored any longer.
     """
 
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
     directory: Directory | None = None
+    expired: Collection[str] = field(default=(), compare=False)
+
+
+def order_revocations(
+    statements: Iterable[Revocation], directory: Directory, omitted: Container[str]
+) -> dict[str, Revocation]:
+    """Return revocations by key ID: first those of trusted keys, then those outside the ledger, each newest first."""
+    trusted, listed = trusted_key_ids(directory), {entry.key_id for entry in directory.revoked}
+
+    def rank(item: Revocation) -> tuple[bool, bool, int, str]:
+        is_in_ledger = item.key_id in listed or item.key_id in omitted
+        return item.key_id not in trusted, is_in_ledger, -item.revoked_at_ms, item.key_id
+
+    return {item.key_id: item for item in sorted(statements, key=rank)}
+
+
+def fit_revocations(statements: Iterable[Revocation]) -> list[Revocation]:
+    """Return as many of the first revocations as a ConfigMap or a Secret has room for, sorted by key ID."""
+    fitting, size = [], 0
+    for statement in statements:
+        size += len(encode(statement))
+        if size > MAX_REVOCATION_BYTES:
+            break
+        fitting.append(statement)
+    return sorted(fitting, key=lambda item: item.key_id)
 
 
 class HasSigners(Protocol):
@@ -78,6 +111,14 @@ class Backend(HasSigners, Protocol):
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Delete the given private keys of a MembershipKey. Their public keys stay in the key ring."""
+        ...
+
+    async def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
+        """Remove the given generations of a MembershipKey from its key ring, unless they have a private key."""
+        ...
+
+    async def supplied_key_id(self, key: MembershipKey) -> str:
+        """Return the ID of the user's key that ``make_key`` would store, or an empty string if it generates one."""
         ...
 
     def signed(self) -> SignedDocuments:

@@ -378,7 +378,7 @@ PROGRESS_DEADLINE_EXCEEDED = "ProgressDeadlineExceeded"
 #: Action: Fix the cause that the message names.
 REVOCATION_PENDING = "RevocationPending"
 
-#: The revocation would leave the world without a governance key, or would exceed the limit of 4,096 revocations.
+#: The revocation would leave the world without a governance key, or would exceed the limit on revocations.
 #: Action: To revoke the last governance key, rotate it first. See docs/operations/key-rotation.md.
 REVOCATION_REFUSED = "RevocationRefused"
 

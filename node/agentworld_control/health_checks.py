@@ -616,9 +616,8 @@ def _check_unsigned_revocations(observed: ObservedWorld) -> Iterator[Condition]:
     plan, spec = observed.membership.revocations, observed.topology.world.spec
     listed = [entry.key_id for entry in observed.directory.revoked] if observed.directory else []
     handled = {*observed.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
-    key_ids = [
-        entry.key_id for key in observed.topology.keys for entry in key.spec.revoked if entry.key_id not in handled
-    ]
+    requested = [entry.key_id for key in observed.topology.keys for entry in key.spec.revoked]
+    key_ids = [key_id for key_id in requested if key_id not in handled and not observed.membership.is_revoked(key_id)]
     if not key_ids:
         return
     if spec.paused or spec.hibernated:

@@ -29,7 +29,7 @@ from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, in_step
 from agentworld_client.util.clock import parse_time
-from agentworld_control.backend import Backend, SignedDocuments
+from agentworld_control.backend import Backend, SignedDocuments, order_revocations
 from agentworld_control.signature_collector import (
     PartySignatureCollector,
     SignatureCollector,
@@ -46,14 +46,16 @@ from agentworld_core.membership.directory import (
     check_next_directory,
     check_threshold,
     find_member,
+    find_revoked,
     is_shared,
     revoked_key,
     trusted_key_ids,
 )
+from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import governance_keys
-from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.membership.rotation import NodeReport, RefusedChange, Rotation, Wait
+from agentworld_core.membership.revocation import check_revocation, is_listed, select_recent
+from agentworld_core.membership.rotation import KEPT_GENERATIONS, NodeReport, RefusedChange, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
 from agentworld_core.planning.membership import (
     MembershipInputs,
@@ -109,6 +111,8 @@ class Observation:
     """
     unknown_key_ids: Collection[str] = ()
     """The entries of ``spec.revoked`` that matched no key when nodes last responded, if the backend stored them."""
+    archived_key_ids: Collection[str] = ()
+    """Likewise, the entries that were archived."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -128,8 +132,8 @@ class MembershipResult:
 
     ``directory`` is the latest verified membership directory, or None if no node responds. ``pending`` is the next
     directory, which is not active yet. ``active`` maps each MembershipKey in use to the ID of the key that it signs
-    with. ``peer_ids`` maps each validator to its valid network identity. ``statements`` are all signed revocations by
-    key ID, and ``revocations`` is the plan for the requested ones.
+    with. ``peer_ids`` maps each validator to its valid network identity. ``statements`` are the recent revocations
+    by key ID (see ``select_recent``), and ``revocations`` is the plan for the requested ones.
     """
 
     directory: Directory | None = None
@@ -160,6 +164,23 @@ class MembershipResult:
     """The IDs of the remote members, which another party or backend runs."""
     history: MembershipHistory = field(default_factory=MembershipHistory)
     """The key ownership and the last change of members, accumulated over all epochs up to ``directory``."""
+    archived_key_ids: tuple[str, ...] = ()
+    """The entries of ``spec.revoked`` that may be removed: the ledger lists them, and we no longer store all details."""
+
+    @property
+    def revoked_count(self) -> int:
+        """The number of all revoked keys."""
+        omitted = self.history.omitted
+        return len(omitted) + len([key_id for key_id in self.statements if key_id not in omitted])
+
+    def is_revoked(self, key_id: str) -> bool:
+        """Return whether a key has a signed revocation, however old."""
+        return key_id in self.statements or key_id in self.history.omitted or key_id in self.archived_key_ids
+
+    def confirmed_by(self, status: NodeStatus) -> frozenset[str]:
+        """Return the key IDs that a node reports as revoked, and those of ``statements`` that it no longer reports."""
+        omitted, epoch = self.history.omitted, status.directory.epoch
+        return frozenset([*status.revoked, *(item for item in self.statements if omitted.is_known_at(item, epoch))])
 
     @property
     def in_force(self) -> Directory | None:
@@ -228,10 +249,9 @@ class _MembershipReconciler:
         verified = await self._fetch_active_directory(before)
         behind = verified is not None and self._is_behind(verified)
         current = None if behind else verified
+        archived_ids = self._archived_key_ids(current, signed, before)
         if current is not None:
-            signed = replace(
-                signed, revocations=self._verify_stored_revocations(current, signed.revocations, before.statements)
-            )
+            signed = self._select_revocations(current, signed, before)
         key_errors = tuple(item for item in before.wrong_keys if item[0] in before.lost)
         if current is not None and acting:
             key_errors = await self._recover_keys(current, signed.revocations)
@@ -245,6 +265,7 @@ class _MembershipReconciler:
             active={name: self._active_key(name, current) for name in self._keys},
             peer_ids=self._peer_ids(current),
             statements=signed.revocations,
+            archived_key_ids=archived_ids,
         )
         if current is not None:
             return await self._reconcile_with_directory(current, result, before, signed, acting=acting)
@@ -254,14 +275,26 @@ class _MembershipReconciler:
             return replace(result, active=await self._write_key_directories(result.active, ()))
         return result
 
+    def _requested_key_ids(self) -> list[str]:
+        return list(dict.fromkeys(entry.key_id for key in self._topology.keys for entry in key.spec.revoked))
+
+    def _archived_key_ids(
+        self, current: Directory | None, stored: SignedDocuments, before: MembershipResult
+    ) -> tuple[str, ...]:
+        if current is None:  # they would otherwise count as pending whenever no node responds
+            return tuple(sorted({*before.archived_key_ids, *self._observation.archived_key_ids}))
+        omitted = self._history.omitted
+        listed = [key_id for key_id in self._requested_key_ids() if key_id in omitted or find_revoked(current, key_id)]
+        held = set(self._key_ids() if listed else ())
+        return tuple(key_id for key_id in listed if key_id not in held or key_id not in stored.revocations)
+
     def _still_unknown(self, before: MembershipResult) -> tuple[str, ...]:
         """Return the entries of ``spec.revoked`` that matched no key when the directory was last known.
 
         Without this, a mistyped ID would count as a pending revocation whenever no node responds.
         """
         unknown = {*before.revocations.unknown, *self._observation.unknown_key_ids}.difference(self._key_ids())
-        listed = dict.fromkeys(entry.key_id for key in self._topology.keys for entry in key.spec.revoked)
-        return tuple(key_id for key_id in listed if key_id in unknown)
+        return tuple(key_id for key_id in self._requested_key_ids() if key_id in unknown)
 
     async def _reconcile_with_directory(
         self,
@@ -280,7 +313,8 @@ class _MembershipReconciler:
         # Step 2: revoke keys.
         statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
         collector = self._create_collector(current, before, acting=acting)
-        external_drafts = await collector.of_others(statements)
+        external_drafts = [draft for draft in await collector.of_others(statements) if not self._is_obsolete(draft)]
+        used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
         complete = [draft.document for draft in external_drafts if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
         result = replace(
@@ -290,7 +324,8 @@ class _MembershipReconciler:
                 self._topology.keys,
                 current,
                 statements,
-                own_key_ids=self._key_ids(),
+                own_key_ids={*self._key_ids(), *used_ids},
+                omitted=self._history.omitted,
                 present=self._present_members(current),
             ),
             refused_directory=before.refused_directory if self._observation.now_ms < before.refused_until_ms else None,
@@ -301,7 +336,7 @@ class _MembershipReconciler:
         else:
             result = replace(result, unsigned=before.unsigned)
         # Step 3: plan. Drop the stored next directory if it is outdated, or trusts a key that has since been revoked.
-        revoked = [item.key_id for item in _all_revoked_keys(current, result.statements)]
+        revoked = [item.key_id for item in self._revoked_keys(current, result.statements)]
         if signed.directory is not None and is_valid_successor(current, signed.directory, revoked):
             result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
         if result.pending is None:
@@ -319,6 +354,13 @@ class _MembershipReconciler:
         )
         await collector.keep(waiting, result.statements)
         return replace(result, unsigned=waiting)
+
+    def _is_obsolete(self, draft: Draft) -> bool:
+        """Return whether a draft revokes or trusts a key that only earlier directories list as revoked."""
+        document, omitted = draft.document, self._history.omitted
+        if isinstance(document, Directory):
+            return any(key_id in omitted for key_id in trusted_key_ids(document))
+        return isinstance(document, Revocation) and document.key_id in omitted
 
     def _create_collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
         """Create the signature collector for this reconcile. In a shared world it also co-signs with other parties."""
@@ -351,10 +393,10 @@ class _MembershipReconciler:
         self._history = before.history if before.directory else MembershipHistory().then(None, current)
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
-                while current.epoch < report.epoch:
-                    previous = current
-                    current = await follow_directories(self._backend.client(name), previous, previous.epoch + 1)
-                    self._history = self._history.then(previous, current)
+                for epoch in range(current.epoch + 1, report.epoch + 1):
+                    following = await self._backend.client(name).directory(epoch)
+                    check_next_directory(current, following, omitted=self._history.omitted)
+                    current, self._history = following, self._history.then(current, following)
             except AgentWorldError as error:
                 log.warning("failed to fetch valid membership directories from node %s: %s", name, error)
             else:
@@ -495,6 +537,33 @@ class _MembershipReconciler:
             if name in self._remote_members
         }
 
+    def _revoked_keys(self, current: Directory, statements: Mapping[str, Revocation]) -> tuple[RevokedKey, ...]:
+        """Return the revoked keys of the directory, of the statements and of our key rings, sorted by key ID."""
+        omitted = self._history.omitted
+        known = {item.key_id: item for item in map(omitted.get, self._key_ids() if omitted else ()) if item}
+        known |= {item.key_id: item for item in current.revoked}
+        for key_id, statement in statements.items():
+            if key_id not in known and key_id not in omitted:
+                known[key_id] = revoked_key(statement)
+        return tuple(known[key_id] for key_id in sorted(known))
+
+    def _select_revocations(
+        self, current: Directory, signed: SignedDocuments, before: MembershipResult
+    ) -> SignedDocuments:
+        """Return the stored documents with only the valid and recent revocations."""
+        omitted, earlier = self._history.omitted, before.statements if before.in_force else {}
+        # The backend may have had no room for some, which we would otherwise fetch from a node in every reconcile.
+        listed = {
+            key_id: item for key_id, item in earlier.items() if key_id in omitted or find_revoked(current, key_id)
+        }
+        verified = listed | self._verify_stored_revocations(current, signed.revocations, earlier)
+        recent = select_recent([verified[key_id] for key_id in sorted(verified)], omitted)
+        return replace(signed, revocations=recent, expired=verified.keys() - recent.keys())
+
+    async def _store(self, current: Directory, signed: SignedDocuments) -> None:
+        ordered = order_revocations(signed.revocations.values(), current, self._history.omitted)
+        await self._backend.store(replace(signed, revocations=ordered))
+
     def _verify_stored_revocations(
         self, current: Directory, stored: Mapping[str, Revocation], already_verified: Mapping[str, Revocation]
     ) -> dict[str, Revocation]:
@@ -507,16 +576,16 @@ class _MembershipReconciler:
         rings = [self._backend.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
         ring_entries = [entry for ring in rings for entry in ring.generations]
         public_keys = {entry.key_id: entry.public_key for entry in (*ring_entries, *current.governance)}
-        listed = set(current.revoked)
+        omitted = self._history.omitted
         verified = {}
         for key_id, statement in stored.items():
             if (
                 is_shared(current)
-                and revoked_key(statement) not in listed
                 and _needs_new_signatures(statement, current)
+                and not is_listed(statement, current, omitted)
             ):
                 continue
-            if already_verified.get(key_id) != statement and revoked_key(statement) not in listed:
+            if already_verified.get(key_id) != statement and not is_listed(statement, current, omitted):
                 # One signature per key, so that repeating a key id cannot cause many verifications.
                 signatures = {entry.key_id: entry for entry in statement.signatures}
                 valid = valid_signatures(signatures.values(), public_keys, signed_bytes(statement))
@@ -535,8 +604,12 @@ class _MembershipReconciler:
         revocation is verified against the active directory.
         """
         verified: dict[str, Revocation] = {}
+
+        def is_known(key_id: str) -> bool:
+            return key_id in known or key_id in verified or key_id in self._history.omitted
+
         for name, report in sorted(self._reports.items()):
-            if all(key_id in known or key_id in verified for key_id in report.revoked):
+            if all(map(is_known, report.revoked)):
                 continue
             try:
                 received = (await self._backend.client(name).revocations()).statements
@@ -544,7 +617,7 @@ class _MembershipReconciler:
                 log.warning("failed to fetch revocations from node %s: %s", name, error)
                 continue
             for statement in received:
-                if statement.key_id in known or statement.key_id in verified:
+                if is_known(statement.key_id):
                     continue
                 await asyncio.sleep(0)  # there may be thousands, so let other tasks run
                 try:
@@ -592,9 +665,11 @@ class _MembershipReconciler:
                 continue
             statements[key_id] = statement
             log.warning("revoked key %s of %s: %s", key_id, request.key, request.entry.reason)
-        await self._backend.store(replace(signed, revocations=statements))
-        refusals = await self._publish_revocations(current, statements)
-        max_unconfirmed = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
+        await self._store(current, replace(signed, revocations=statements))
+        # A node does not report all omitted revocations, so we cannot tell whether it lacks one. Its peers can.
+        reported = {key_id: item for key_id, item in statements.items() if key_id not in self._history.omitted}
+        refusals = await self._publish_revocations(current, reported)
+        max_unconfirmed = max((len(reported.keys() - report.revoked) for report in self._reports.values()), default=0)
         has_signed = len(statements) > len(result.statements)
         has_more_to_send = max_unconfirmed > MAX_REVOCATIONS_PER_RECONCILE and not refusals
         return replace(
@@ -661,7 +736,8 @@ class _MembershipReconciler:
             peer_ids={
                 node.node_id: result.peer_ids[node.name] for node in self._validators if node.name in result.peer_ids
             },
-            revoked=_all_revoked_keys(current, result.statements),
+            revoked=self._revoked_keys(current, result.statements),
+            omitted=self._history.omitted,
             replace_first=result.revocations.replace_first,
             lost=result.lost,
             remote_members=self._remote_members,
@@ -691,6 +767,7 @@ class _MembershipReconciler:
         for name, generation in plan.keys_to_create:
             log.info("creating generation %d of key %s", generation, name)
             try:
+                await self._check_unused(name)
                 await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
                 key_errors.append((name, error))
@@ -704,10 +781,25 @@ class _MembershipReconciler:
         )
         result = await self._publish_directory(current, result, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
-        for name, key_id in plan.keys_to_destroy:
-            # This is safe now, because the key has just been removed from the key directories.
-            await self._backend.destroy_keys(name, [key_id])
+        for name in plan.rotations:
+            # This is safe now, because the keys have just been removed from the key directories.
+            if key_ids := {key_id for owner, key_id in plan.keys_to_destroy if owner == name}:
+                await self._backend.destroy_keys(name, key_ids)
+                if old_ids := key_ids & self._backend.ring(name).old_key_ids:
+                    await self._backend.forget_keys(name, old_ids)
         return replace(result, active=active)
+
+    async def _check_unused(self, name: str) -> None:
+        """Raise InvalidField if the user supplies a key that may be one of the generations that we have forgotten."""
+        ring, key = self._backend.ring(name), self._keys[name]
+        if len(ring.generations) <= KEPT_GENERATIONS:
+            return
+        key_id = await self._backend.supplied_key_id(key)
+        if key_id in self._history.key_ids and ring.by_id(key_id) is None:
+            source = "spec.publicKey" if key.spec.public_key else "spec.secretRef"
+            raise InvalidField(
+                "has a key that the world has used before", field=source, value=key_id, remedy="use a new key"
+            )
 
     async def _publish_directory(
         self,
@@ -743,7 +835,7 @@ class _MembershipReconciler:
                 )
                 result = replace(result, pending=proposed, moved=True)
         signed = SignedDocuments(revocations=result.statements, directory=result.pending)
-        await self._backend.store(signed)
+        await self._store(current, signed)
         if result.pending is None:
             return result
         if self._backend.signed().directory != result.pending:
@@ -756,7 +848,7 @@ class _MembershipReconciler:
         if refusal is None:
             return result
         # Every node has rejected it, so it can never become active, and another one may be signed for its epoch.
-        await self._backend.store(replace(signed, directory=None))
+        await self._store(current, replace(signed, directory=None))
         if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
             return replace(result, pending=None)  # another party's directory won this epoch
         return replace(
@@ -847,24 +939,16 @@ async def _await_refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
     return None
 
 
-def _all_revoked_keys(current: Directory, statements: Mapping[str, Revocation]) -> tuple[RevokedKey, ...]:
-    """Return all revoked keys, sorted by key ID: the ones in the directory, and the ones that it does not list yet."""
-    known = {key_id: revoked_key(statement) for key_id, statement in statements.items()}
-    known |= {item.key_id: item for item in current.revoked}
-    return tuple(known[key_id] for key_id in sorted(known))
-
-
 async def follow_directories(node: GatewayClient, known: Directory, epoch: int) -> Directory:
     """Fetch the membership directories after ``known`` from a node, up to ``epoch``, and return the last one.
 
     The node is not trusted. Raise AgentWorldError unless each directory is a valid successor of the previous one,
     signed by its governance keys.
     """
-    while known.epoch < epoch:
-        following = await node.directory(known.epoch + 1)
-        check_next_directory(known, following)
-        known = following
-    return known
+    chain = DirectoryChain(known)
+    for number in range(known.epoch + 1, epoch + 1):
+        chain.append(await node.directory(number))
+    return chain.verified[-1]
 
 
 def parse_manifest_time(text: str, *, field: str) -> int:

@@ -215,7 +215,7 @@ class ObservedWorld(Observation):
     @functools.cached_property
     def _confirmed(self) -> Mapping[str, frozenset[str]]:
         """The revoked key IDs that each node reports, by node name. Cached as sets, because there may be thousands."""
-        return {name: frozenset(status.revoked) for name, status in self.statuses.items()}
+        return {name: self.membership.confirmed_by(status) for name, status in self.statuses.items()}
 
     def unconfirmed(self, key_id: str) -> list[str]:
         """Return the names of the nodes that should be running and have not confirmed the revocation of a key."""

@@ -178,7 +178,7 @@ class Directory:
     fault_model: ShortText  #: Byzantine or Crash; determines the size of a quorum
     governance: Annotated[tuple[KeyEntry, ...], items_up_to(64)]  #: keys that may sign directories and revocations
     governance_threshold: U64  #: number of governance keys that must sign
-    #: permanently revoked keys, sorted by key id
+    #: permanently revoked keys, sorted by key id; from protocol version 7, it may omit those of earlier epochs
     revoked: Annotated[tuple[RevokedKey, ...], items_up_to(MAX_REVOKED)]
     #: number of blocks from the block that carries this directory to the first block that it governs. With 0 it governs
     #: the carrying block itself, so that new validators can continue a world whose validators have lost their keys
@@ -492,7 +492,7 @@ class Revocations:
     """A set of revocation statements, sorted by key id."""
 
     world_id: Id
-    statements: Annotated[tuple[Revocation, ...], items_up_to(MAX_REVOKED)]
+    statements: Annotated[tuple[Revocation, ...], items_up_to(65_536)]
 
 
 @message(31, "actions")

@@ -12,7 +12,7 @@ from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.rotation import RotationProgress
 from agentworld_core.messages import KeyEntry
 from agentworld_core.planning.topology import NodePlan, Topology
-from agentworld_core.signing import Ed25519Signer
+from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.world_dir import WorldDir
 
@@ -79,6 +79,14 @@ class LocalBackend:
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Delete the given private keys of a MembershipKey. Their public keys stay in the key ring."""
         self._world_dir.destroy_keys(key, key_ids)
+
+    async def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
+        """Remove the given public keys from the key ring of a MembershipKey."""
+        self._world_dir.forget_keys(key, key_ids)
+
+    async def supplied_key_id(self, key: MembershipKey) -> str:
+        """Return the ID of the key in ``spec.publicKey``, or an empty string."""
+        return key_id_of(bytes.fromhex(key.spec.public_key)) if key.spec.public_key else ""
 
     async def store(self, signed: SignedDocuments) -> None:
         """Store the signed revocations and the pending membership directory."""

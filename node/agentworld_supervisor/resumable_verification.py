@@ -10,6 +10,7 @@ import dataclasses
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 
 from agentworld_client.audit.verifier import Verifier
@@ -114,7 +115,7 @@ def _load(path: Path) -> _Position | None:
     try:
         match decode_value(path.read_bytes()):
             case [int(height), str(block_hash), int(actions), list(entries)]:
-                directories = tuple(map(_parse_directory, entries))
+                directories = tuple(accumulate(map(_parse_directory, entries), _link))
                 return _Position(height=height, block_hash=block_hash, actions=actions, directories=directories)
         raise ValueError("the file does not contain a saved verification position")
     except (FileNotFoundError, NotADirectoryError):
@@ -122,6 +123,10 @@ def _load(path: Path) -> _Position | None:
     except (OSError, ValueError, AgentWorldError) as error:
         log.warning("ignoring %s, so the verification starts at the genesis: %s", path, error)
         return None
+
+
+def _link(previous: ScheduledDirectory, entry: ScheduledDirectory) -> ScheduledDirectory:
+    return previous.then(entry.directory, entry.effective_height)
 
 
 def _parse_directory(entry: object) -> ScheduledDirectory:

@@ -32,6 +32,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import serialize_conditions, true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
+from agentworld_control.membership import MembershipResult
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
@@ -325,7 +326,7 @@ class Supervisor:
             has_genesis=genesis is not None,
             signing_keys=signing_keys,
             directory=directory,
-            unknown_key_ids=self._unknown_key_ids,
+            unknown_key_ids=(*self._membership.revocations.unknown, *self._membership.archived_key_ids),
             prune=prune,
         )
         if genesis is None:
@@ -410,8 +411,14 @@ class Supervisor:
             created_key_ids = [
                 item.key_id for key in declared.topology().keys for item in self._world_dir.ring(key.name).generations
             ]
+            history, party = self._membership.history, declared.topology().party
+            created_key_ids += [key_id for key_id in history.key_ids if history.has_used(party, key_id)]
             unknown = plan_revocations(
-                keys, self._directory, self._world_dir.signed().revocations, own_key_ids=created_key_ids
+                keys,
+                self._directory,
+                self._world_dir.signed().revocations,
+                own_key_ids=created_key_ids,
+                omitted=history.omitted,
             ).unknown
             if unknown:
                 notices.append(f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}")
@@ -517,7 +524,7 @@ class Supervisor:
             return False
         membership = result.observed.membership
         self._directory = membership.directory or self._directory
-        self._unknown_key_ids = membership.revocations.unknown
+        self._membership = membership
         self.state = build_status(result, fleet, self._poller, base=self.state, other_faults=copy_faults)
         if reconciler.declared is not self._declared:
             # New manifests were applied during this reconcile, so its result does not reflect them yet.

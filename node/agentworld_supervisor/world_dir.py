@@ -250,6 +250,8 @@ class WorldDir:
             path = self.folder / "revocations" / f"{statement.key_id}.cbor"
             if not path.exists():
                 self.write(path, encode(statement))
+        for key_id in signed.expired:
+            (self.folder / "revocations" / f"{key_id}.cbor").unlink(missing_ok=True)
         path = self.folder / "next-directory.cbor"
         if signed.directory is None:
             path.unlink(missing_ok=True)
@@ -343,6 +345,15 @@ class WorldDir:
                 self._write_json(folder / "ring.json", metadata | {"ended": ended})
                 (folder / f"g{number}.pem").unlink(missing_ok=True)
                 self._signer_cache.clear()
+
+    def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
+        """Remove the given public keys of a MembershipKey from its ``ring.json``."""
+        metadata = self._ring_metadata(key)
+        for number, public_key in list(metadata["ended"].items()):
+            if key_id_of(bytes.fromhex(public_key)) in key_ids:
+                del metadata["ended"][number]
+                metadata["asked"].pop(number, None)
+        self._write_json(self.folder / "keys" / key / "ring.json", metadata)
 
     def make_key(self, key: str, generation: int, *, asked: int) -> Ed25519Signer:
         """Return the private key of one generation of a MembershipKey, creating it first if it does not exist.

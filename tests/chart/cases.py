@@ -528,6 +528,10 @@ LARGEST = [
     Case("most mistyped ids are replaced", key(revoked=[{"keyId": f"{n:032x}"} for n in range(256, 512)]),
          before=key(revoked=[{"keyId": f"{n:032x}"} for n in range(256)],
                     status={"unknownKeyIds": [f"{n:032x}" for n in range(256)]})),
+    Case("most archived ids are replaced", key(revoked=[{"keyId": f"{n:032x}"} for n in range(256, 512)]),
+         before=key(revoked=[{"keyId": f"{n:032x}"} for n in range(256)],
+                    status={"unknownKeyIds": [f"{n:032x}" for n in range(128)],
+                            "archivedKeyIds": [f"{n:032x}" for n in range(128, 256)]})),
     Case("largest genesis", stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), ),
          before=stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), genesisHash=HASH)),
 ]  # fmt: skip

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -65,7 +66,8 @@ async def history(
     chain, _ = await _verify_chain(source or gateway, genesis_hash)
     rows = [
         (
-            item.directory.epoch, item.effective_height, len(item.directory.members), len(item.directory.revoked),
+            item.directory.epoch, item.effective_height, len(item.directory.members),
+            len(item.directory.revoked) + len(item.omitted),
             item.directory.reason, ", ".join(signature.key_id for signature in item.directory.signatures),
         )
         for item in chain.directories
@@ -84,7 +86,11 @@ async def diff(
 ) -> Answer:
     """Show how the membership directory differs between two epochs."""
     chain, _ = await _verify_chain(source or gateway, genesis_hash)
-    differences = diff_directories(_find_epoch(chain, first).directory, _find_epoch(chain, second).directory)
+    before, after = (
+        replace(item.directory, revoked=item.omitted.with_listed(item.directory))
+        for item in (_find_epoch(chain, first), _find_epoch(chain, second))
+    )
+    differences = diff_directories(before, after)
     rows = difference_rows(differences)
     return Answer(
         differences, lambda: print_rows(["Item", f"Epoch {first}", f"Epoch {second}"], rows, empty="no differences")
@@ -262,7 +268,7 @@ def _print_directory(scheduled: ScheduledDirectory) -> None:
             ("governance keys", ", ".join(key.key_id for key in directory.governance)),
             ("signatures required", directory.governance_threshold),
             ("signed by", ", ".join(item.key_id for item in directory.signatures)),
-            ("revoked keys", ", ".join(item.key_id for item in directory.revoked) or None),
+            ("revoked keys", ", ".join(item.key_id for item in scheduled.omitted.with_listed(directory)) or None),
             ("protocol version", directory.rules or "unchanged"),
             ("reason", directory.reason),
         ],

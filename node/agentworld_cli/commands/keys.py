@@ -71,13 +71,19 @@ async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the trusted and the revoked keys in a world's latest membership directory."""
     # Importing the client takes longer than generating a key, so only the commands that need it import it.
     from agentworld_client.gateway import GatewayClient
+    from agentworld_core.membership.directory import trusted_key_ids
+    from agentworld_core.membership.omitted import allows_omission
 
     async with GatewayClient(gateway) as client:
         directory = await client.directory()
+        revoked_ids = {entry.key_id for entry in directory.revoked}
+        if allows_omission(directory):
+            statements = (await client.revocations()).statements
+            revoked_ids |= {statement.key_id for statement in statements} - trusted_key_ids(directory)
     trusted = [("governance", key) for key in directory.governance]
     trusted += [(member.member_id, key) for member in directory.members for key in member.keys]
     rows: list[tuple[object, ...]] = [(owner, key.key_id, key.generation, "trusted") for owner, key in trusted]
-    rows += [(None, revoked.key_id, None, "revoked") for revoked in directory.revoked]
+    rows += [(None, key_id, None, "revoked") for key_id in sorted(revoked_ids)]
     return Answer(
         [dict(zip(("owner", "key_id", "generation", "state"), row, strict=True)) for row in rows],
         lambda: print_rows(["Owner", "Key ID", "Generation", "State"], rows),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.local_worlds import node_url
 from agentworld_cli.node_status import describe_revocation_sync
@@ -21,6 +23,8 @@ async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEW
     """
     async with GatewayClient(gateway if node is None else await node_url(node)) as client:
         status = NodeStatus.from_json(await client.status())
+        if status.revoked_count > len(status.revoked):
+            status = replace(status, revoked=tuple(item.key_id for item in (await client.revocations()).statements))
     reconciliation = status.reconciliation
     members = [
         {"node_id": item.node_id, "state": item.state, "since_ms": item.since_ms} for item in reconciliation.members

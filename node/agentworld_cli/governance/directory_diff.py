@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from agentworld_core.membership.directory import governance_of, quorum_weight
+from agentworld_core.membership.omitted import allows_omission
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.messages import Directory
 
@@ -15,6 +18,8 @@ def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, st
 
     If ``old`` is None, all properties of ``new`` are returned.
     """
+    if old is not None and allows_omission(old) and new.epoch > old.epoch:
+        new = replace(new, revoked=(*old.revoked, *new.revoked))  # an omitted revocation stays in force
     before = {} if old is None else _flatten(old)
     after = _flatten(new)
     return [

@@ -29,7 +29,7 @@ from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.ledger.journal import SEGMENT_LIMIT
 from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, load_manifest
 from agentworld_core.ledger.validate import check_standalone
-from agentworld_core.membership.directory import check_next_directory
+from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.state_records import ModuleStateRecord
@@ -290,12 +290,11 @@ class Inspector:
 
     async def _verify_directories(self, last: int) -> None:
         """Fetch the membership directories up to epoch ``last``, and verify each against its predecessor."""
-        directories = [self._genesis.directory]
+        chain = DirectoryChain(self._genesis.directory)
         for proposed in (await fetch_directories(self._source, last))[1:]:
             with _verifying(0):
-                check_next_directory(directories[-1], proposed)
-            directories.append(proposed)
-        self._directories = directories
+                chain.append(proposed)
+        self._directories = chain.verified
 
     def _proof_of(self, bundle: BlockBundle) -> list[str]:
         epoch, votes = bundle.block.directory_epoch, len(bundle.certificate.votes)

@@ -13,14 +13,16 @@ import asyncio
 from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import DAMAGED_OBJECT_REMEDY
-from agentworld_client.bucket.source import BucketSource
+from agentworld_client.bucket.source import BucketSource, check_documents_size
 from agentworld_client.util.text import listing
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
 from agentworld_core.ledger.validate import check_standalone
-from agentworld_core.membership.directory import ACTIVATION_DELAY, MAX_ACTIVATION_DELAY, check_next_directory
-from agentworld_core.membership.revocation import check_revocation
+from agentworld_core.membership.directory import ACTIVATION_DELAY, MAX_ACTIVATION_DELAY
+from agentworld_core.membership.directory_chain import DirectoryChain, Governances
+from agentworld_core.membership.omitted import OmittedRevocations
+from agentworld_core.membership.revocation import check_revocation, is_listed
 from agentworld_core.messages import Directory, Revocation
 
 
@@ -48,7 +50,7 @@ async def check_restorable(source: BucketSource, *, height: int | None = None) -
     Raise an AgentWorldError that explains what is missing or invalid. Key backups, snapshots and most earlier blocks
     are not read.
     """
-    newest = await _find_newest_height(source, height)
+    newest = await find_newest_height(source, height)
     last = await source.block(newest if height is None else height)
     height, epoch = last.block.height, max(1, last.block.directory_epoch)
     chain = _DirectoryChain(source, (await source.genesis()).directory)
@@ -64,7 +66,7 @@ async def check_restorable(source: BucketSource, *, height: int | None = None) -
             await chain.extend_to((await source.header(newest)).directory_epoch, newest)
         except AgentWorldError as error:
             chain.warnings.append(f"keys that were revoked after block {height} may be unknown: {error}")
-    revocations, warnings = await _read_revocations(source, chain.verified[epoch - 1 :])
+    revocations, warnings = await _read_revocations(source, chain.verified[epoch - 1 :], chain.omitted)
     return RestorableChain(
         height=height,
         is_past=height < newest,
@@ -88,7 +90,8 @@ async def find_first_height(source: BucketSource, epoch: int, *, up_to: int) -> 
     return low
 
 
-async def _find_newest_height(source: BucketSource, wanted: int | None) -> int:
+async def find_newest_height(source: BucketSource, wanted: int | None = None) -> int:
+    """Return the height of the bucket's newest block. Raise an AgentWorldError if it is 0 or below ``wanted``."""
     if wanted is None:
         newest = 0 if (tip := await source.tip()) is None else tip.height
     else:
@@ -104,26 +107,31 @@ async def _find_newest_height(source: BucketSource, wanted: int | None) -> int:
     return newest
 
 
-class _DirectoryChain:
+class _DirectoryChain(DirectoryChain):
     """Collects the verified membership directories from the genesis on, from ``directories/`` and from the blocks."""
 
     def __init__(self, source: BucketSource, first: Directory):
+        super().__init__(first)
         self._source = source
         self._unverified: dict[int, list[Directory]] = {}
         self._epochs_from_blocks: list[str] = []
-        self.verified = [first]
         self.warnings: list[str] = []
 
     async def load(self) -> None:
         """Read ``directories/``, and verify it up to the first gap."""
-        for name, data in (await self._source.documents("directories")).items():
+        unverified_bytes = 0
+        async for name, data in self._source.stream_documents("directories"):
+            count = len(self.verified)
             try:
                 directory = decode(Directory, data)
             except AgentWorldError as error:
                 self.warnings.append(f"ignoring the damaged object {name}: {error}")
             else:
                 self._unverified.setdefault(directory.epoch, []).append(directory)
-        await self._verify_stored()
+                await self._verify_stored()
+            if len(self.verified) == count:
+                unverified_bytes += len(data)
+                check_documents_size("directories", unverified_bytes)
 
     async def extend_to(self, epoch: int, height: int) -> None:
         """Fill the gaps up to ``epoch``, which is active at ``height``, from the blocks."""
@@ -154,8 +162,7 @@ class _DirectoryChain:
             if change is None or change.epoch != epoch:
                 continue
             if epoch > len(self.verified) and (directory := (await self._source.block(height)).batch.directory):
-                check_next_directory(self.verified[-1], directory)
-                self.verified.append(directory)
+                self.append(directory)
                 self._epochs_from_blocks.append(str(epoch))
                 await self._verify_stored()
             return epoch <= len(self.verified)
@@ -166,18 +173,17 @@ class _DirectoryChain:
             for directory in candidates:
                 await asyncio.sleep(0)  # there may be thousands, so let other tasks run
                 try:
-                    check_next_directory(self.verified[-1], directory)
+                    self.append(directory)
                 except AgentWorldError as error:
                     self.warnings.append(f"ignoring a membership directory of epoch {directory.epoch}: {error}")
-                else:
-                    self.verified.append(directory)
 
 
 async def _read_revocations(
-    source: BucketSource, directories: Sequence[Directory]
+    source: BucketSource, directories: Sequence[Directory], omitted: OmittedRevocations
 ) -> tuple[tuple[Revocation, ...], list[str]]:
     """Return the bucket's revocations that are valid under one of the directories, and warnings about the others."""
     verified, unverified_key_ids, warnings = dict[str, Revocation](), list[str](), list[str]()
+    governances = Governances(directories)
     for name, data in (await source.documents("revocations")).items():
         await asyncio.sleep(0)  # there may be thousands, so let other tasks run
         try:
@@ -185,7 +191,10 @@ async def _read_revocations(
         except AgentWorldError as error:
             warnings.append(f"ignoring the damaged object {name}: {error}")
             continue
-        if any(is_valid_revocation(directory, statement) for directory in directories):
+        if is_listed(statement, directories[-1], omitted) or any(
+            is_valid_revocation(directory, statement)
+            for directory in governances.with_keys(item.key_id for item in statement.signatures)
+        ):
             verified[statement.key_id] = statement
         else:
             unverified_key_ids.append(statement.key_id)
@@ -194,7 +203,7 @@ async def _read_revocations(
             "ignoring the revocations of these keys, because they lack valid governance signatures:"
             f" {listing(unverified_key_ids)}"
         )
-    if lost := [item.key_id for item in directories[-1].revoked if item.key_id not in verified]:
+    if lost := [item.key_id for item in omitted.with_listed(directories[-1]) if item.key_id not in verified]:
         warnings.append(f"revocations/ lacks these keys, which the membership lists as revoked: {listing(lost)}")
     return tuple(verified[key_id] for key_id in sorted(verified)), warnings
 

@@ -36,6 +36,12 @@ class BackedUpKey:
     ring: KeyRing
     signers: Mapping[int, Ed25519Signer]
 
+    @property
+    def needed_generations(self) -> list[KeyEntry]:
+        """The generations without the old public keys, of which an earlier release may have kept thousands."""
+        old_ids = self.ring.old_key_ids
+        return [item for item in self.ring.generations if item.key_id not in old_ids or item.generation in self.signers]
+
     def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> BackedUpKey:
         """Return a copy with one more key pair: the public ``entry`` and its private key ``signer``.
 
@@ -110,7 +116,7 @@ class KeyBackup:
                         "publicKey": entry.public_key.hex(),
                         "privateKey": _to_pem(key.signers.get(entry.generation)),
                     }
-                    for entry in key.ring.generations
+                    for entry in key.needed_generations
                 ],
             }
             for name, key in self.keys.items()

@@ -13,6 +13,7 @@ from typing import Any
 from agentworld_client.bucket.restorable import find_first_height
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.text import listing
+from agentworld_control.backend import fit_revocations
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_control.restore.manifests import complete_manifests
@@ -58,7 +59,7 @@ class RestorePlan:
         return RestoreHandoff(
             genesis=self.genesis,
             kept=dataclasses.replace(self.keys, manifests=self.manifests),
-            revocations=Revocations(self.genesis.world_id, self.point.revocations),
+            revocations=Revocations(self.genesis.world_id, tuple(fit_revocations(self.point.ordered_revocations))),
             height=self.point.height,
             past=past,
             renewal=self.rekey,

@@ -29,8 +29,9 @@ from agentworld_core.membership.directory import (
     usable_governance,
 )
 from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.omitted import repeated_revocations
 from agentworld_core.membership.rotation import KeyRing
-from agentworld_core.messages import Directory, KeyEntry, Revocation
+from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Revocation
 from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
@@ -83,8 +84,10 @@ async def prepare_restore_keys(
     successors = None
     if replaces_governance:
         backup, successors = _replace_governance(backup, topology, revoked)
+    omitted, room = copy.omitted, MAX_REVOKED - len(repeated_revocations(last))
+    unlisted = [item for item in copy.ordered_revocations if item.key_id not in omitted][:room]
     return rekey_validators(
-        backup, topology, last, now_ms=now_ms, others=others, governance=successors, revocations=copy.revocations
+        backup, topology, last, now_ms=now_ms, others=others, governance=successors, revocations=unlisted
     )
 
 

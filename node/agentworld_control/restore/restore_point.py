@@ -6,22 +6,31 @@ signatures links them to the genesis. Only small objects are read here. The node
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
 from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from agentworld_client.bucket.ragged_end import find_ragged_end
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_client.bucket.source import BucketSource
+from agentworld_control.backend import order_revocations
 from agentworld_control.restore.key_backup import BackedUpKey, DecryptedBackup, KeyBackup, decrypt_backup
 from agentworld_control.restore.unsigned_backup import find_offline_key_ids, restrict_to_party, select_listed_keys
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.manifests.resources import Resource, Validator
 from agentworld_core.membership.directory import missing_voters, trusted_key_ids
+from agentworld_core.membership.directory_chain import Governances, collect_omitted
+from agentworld_core.membership.omitted import OmittedRevocations
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.topology import Topology
+
+FIRST_KEY_BACKUPS = 256
+"""Each rotation leaves a few key backups. A restore reads more than this many only if they lack a key."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,8 +62,19 @@ class RestorePoint:
     @property
     def revoked_key_ids(self) -> set[str]:
         """The IDs of all keys that are known to be revoked, even after ``height``."""
-        listed = {item.key_id for directory in self.history[-1:] for item in directory.revoked}
+        omitted = collect_omitted(self.history)
+        listed = {item.key_id for directory in self.history[-1:] for item in omitted.with_listed(directory)}
         return listed.union(item.key_id for item in self.revocations)
+
+    @property
+    def omitted(self) -> OmittedRevocations:
+        """The revocations that the newest directory in the blocks up to ``height`` omits."""
+        return collect_omitted(self.history[: (self.committed or self.directory).epoch])
+
+    @property
+    def ordered_revocations(self) -> list[Revocation]:
+        """The revocations, starting with those that the restored world needs most."""
+        return list(order_revocations(self.revocations, self.committed or self.directory, self.omitted).values())
 
     def keys(self, topology: Topology) -> KeyBackup | None:
         """Return the keys and manifests for resuming the world with this topology, or None if no backup was decrypted.
@@ -122,8 +142,15 @@ async def open_key_backups(
     """Add the key backups to a restore point that was found without an ``identity``."""
     if identity is None:
         return point
-    if encrypted := await source.sealed_keys():
-        return _with_key_backups(point, encrypted, identity=identity, genesis_hash=source.genesis_hash)
+    near_ms = point.directory.issued_at_ms
+    if encrypted := await source.sealed_keys(near_ms=near_ms, limit=FIRST_KEY_BACKUPS):
+        add_backups = partial(_with_key_backups, point, identity=identity, genesis_hash=source.genesis_hash)
+        if len(encrypted) == FIRST_KEY_BACKUPS:
+            with contextlib.suppress(InvalidField):  # raised again below, unless the identity fits another backup
+                if _has_all_keys(opened := await asyncio.to_thread(add_backups, encrypted)):
+                    return opened
+            encrypted = await source.sealed_keys(near_ms=near_ms)
+        return await asyncio.to_thread(add_backups, encrypted)
     if has_other_keys:
         return dataclasses.replace(point, ignored=(*point.ignored, NO_KEY_BACKUP))
     remedy = "use --keys to specify the `keys` directory from a copy of the world, and -f for its manifests"
@@ -135,6 +162,11 @@ _UNSIGNED_WARNING = (
     "no key backup in the bucket is signed by enough governance keys, so only the keys and members listed in the"
     " signed membership directory are restored. You must supply all other settings of the world's manifests again"
 )
+
+
+def _has_all_keys(point: RestorePoint) -> bool:
+    needed = trusted_key_ids(point.directory) | trusted_key_ids(point.committed or point.directory)
+    return point.kept is not None and needed <= point.key_ids
 
 
 def _with_key_backups(
@@ -152,13 +184,14 @@ def _with_key_backups(
     if first_error is not None and not decrypted:
         raise first_error
     # Key backups may be newer than the block, so later directories can verify them too.
-    directories, revoked = point.history[point.directory.epoch - 1 :], point.revoked_key_ids
-    signed = [
+    governances, revoked = Governances(point.history[point.directory.epoch - 1 :]), point.revoked_key_ids
+    signed = (
         backup
-        for backup in decrypted
-        if any(backup.is_by(item, genesis_hash=genesis_hash, revoked=revoked) for item in directories)
-    ]
-    newest = max(signed, key=lambda backup: backup.made_ms, default=None)
+        for backup in sorted(decrypted, key=lambda backup: -backup.made_ms)
+        for directory in governances.with_keys(backup.signatures)
+        if backup.is_by(directory, genesis_hash=genesis_hash, revoked=revoked)
+    )
+    newest = next(signed, None)
     if newest is None:
         warnings.append(_UNSIGNED_WARNING)
     opened = tuple(backup.kept for backup in decrypted)

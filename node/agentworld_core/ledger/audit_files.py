@@ -29,7 +29,7 @@ from agentworld_core.errors import (
     WrongWorld,
 )
 from agentworld_core.ledger.genesis import check_genesis, genesis_hash
-from agentworld_core.membership.directory import check_next_directory
+from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.messages import Directory, Equivocation, Genesis
 
 FORMAT = 1
@@ -138,7 +138,7 @@ def padding(size: int) -> int:
 
 # Evidence file: a self-contained proof of equivocation that can be verified without a node.
 
-MAX_EPOCHS = 4096
+MAX_EPOCHS = 65_536
 
 
 @message(71, "evidence_file")
@@ -164,10 +164,10 @@ def check_evidence_file(file: EvidenceFile, *, trusted_genesis: str | None = Non
     if trusted_genesis is not None and trusted_genesis != actual_hash:
         raise HashMismatch(f"does not match the file's genesis, {actual_hash}", field="genesis", value=trusted_genesis)
     check_genesis(file.genesis)
-    directory = file.genesis.directory
+    chain = DirectoryChain(file.genesis.directory)
     for successor in file.directories:
-        check_next_directory(directory, successor)
-        directory = successor
+        chain.append(successor)
+    directory = chain.verified[-1]
     vote = file.evidence.first
     if vote.world_id != file.genesis.world_id:
         raise WrongWorld("does not match this world", field="evidence.first.world_id", value=vote.world_id)

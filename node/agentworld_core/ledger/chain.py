@@ -7,15 +7,26 @@ applies to the block that carries it. Governance uses a rekey to replace validat
 
 from __future__ import annotations
 
+import bisect
 from collections.abc import Iterable
 from dataclasses import field, fields, replace
 from functools import cached_property
 from typing import TypeVar
 
+from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NewerFormat, NotFound, StateMismatch
+from agentworld_core.hashing import content_id
 from agentworld_core.ledger.errors import DirectoryPending
-from agentworld_core.membership.directory import check_next_directory, directory_hash, is_expired, usable_governance
+from agentworld_core.membership.directory import (
+    MAX_ACTIVATION_DELAY,
+    check_next_directory,
+    directory_hash,
+    is_expired,
+    usable_governance,
+)
+from agentworld_core.membership.directory_chain import share_entries
+from agentworld_core.membership.omitted import NONE_OMITTED, OmittedRevocations
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory, DirectoryChange, Parameters, Round
 from agentworld_core.world.modules.governance import Governance
@@ -25,13 +36,29 @@ from agentworld_core.world.sweep import is_sweeping
 from agentworld_core.world.tree import Tree
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ScheduledDirectory:
     """A membership directory with its hash and the first height at which it is active."""
 
     directory: Directory
     directory_hash: str
     effective_height: int
+    omitted: OmittedRevocations = field(default=NONE_OMITTED, compare=False, repr=False)
+
+    @cached_property
+    def content_hash(self) -> str:
+        """The content id of the directory with its signatures."""
+        return content_id(encode(self.directory))
+
+    def check_next(self, proposed: Directory) -> None:
+        """Raise the errors of ``check_next_directory`` unless ``proposed`` is a valid successor."""
+        check_next_directory(self.directory, proposed, omitted=self.omitted)
+
+    def then(self, successor: Directory, effective_height: int) -> ScheduledDirectory:
+        """Return the entry for a verified successor."""
+        omitted = self.omitted.after(self.directory, successor)
+        shared = share_entries(self.directory, successor)
+        return ScheduledDirectory(shared, directory_hash(successor), effective_height, omitted)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,9 +143,14 @@ class ChainLinks:
         if not 1 <= height <= self.horizon:
             detail = f"the membership directory is known only for heights 1 to {self.horizon}"
             raise NotFound(detail, field="height", value=height)
-        for entry in reversed(self.directories):
-            if entry.effective_height <= height:
-                return entry
+        # A rekey can overtake a pending directory, so the heights ascend only to within the longest activation delay.
+        index = len(self.directories)
+        if self.directories[-1].effective_height > height:
+            bound = height + MAX_ACTIVATION_DELAY
+            index = bisect.bisect_right(self.directories, bound, key=lambda entry: entry.effective_height)
+        for position in reversed(range(index)):
+            if self.directories[position].effective_height <= height:
+                return self.directories[position]
         raise NotFound("no membership directory is active at this height", field="height", value=height)
 
     def directory_at(self, height: int) -> Directory:
@@ -193,8 +225,8 @@ def with_rekey(chain: _Chain, carried: Directory | None) -> _Chain:
     """
     if carried is None or carried.activation_delay > 0 or chain.renewal is not None:
         return chain
-    check_next_directory(chain.directories[-1].directory, carried)
-    rekey = ScheduledDirectory(carried, directory_hash(carried), chain.next_height)
+    chain.directories[-1].check_next(carried)
+    rekey = chain.directories[-1].then(carried, chain.next_height)
     return replace(chain, directories=(*chain.directories, rekey))
 
 
@@ -212,8 +244,8 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     if proposed is None:
         return None
     if rekey is not None:
-        check_next_directory(chain.directories[-2].directory, proposed)
-        return ScheduledDirectory(proposed, rekey.directory_hash, chain.next_height)
+        chain.directories[-2].check_next(proposed)
+        return chain.directories[-2].then(proposed, chain.next_height)
     # Only one change may be pending. Each height then has exactly one directory, which all members know in advance, so
     # a change needs no joint consensus as in Raft.
     if chain.pending is not None:
@@ -223,7 +255,7 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
             field="directory",
             value=epoch,
         )
-    check_next_directory(chain.directories[-1].directory, proposed)
+    chain.directories[-1].check_next(proposed)
     if proposed.rules > MAX_PROTOCOL_VERSION:
         raise NewerFormat(
             "the protocol of this membership directory",
@@ -233,7 +265,7 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
         )
     if is_expired(proposed, time_ms):
         raise InvalidField("has expired", field="expires_at_ms", value=proposed.expires_at_ms)
-    return ScheduledDirectory(proposed, directory_hash(proposed), chain.next_height + proposed.activation_delay)
+    return chain.directories[-1].then(proposed, chain.next_height + proposed.activation_delay)
 
 
 def directory_change_of(scheduled: ScheduledDirectory) -> DirectoryChange:
@@ -257,12 +289,15 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
         if record is None:
             break
         if schedule:
-            check_next_directory(schedule[-1].directory, directory)
-        if record.directory_hash != directory_hash(directory):
+            schedule[-1].check_next(directory)
+            scheduled = schedule[-1].then(directory, record.effective_height)
+        else:
+            scheduled = ScheduledDirectory(directory, directory_hash(directory), record.effective_height)
+        if record.directory_hash != scheduled.directory_hash:
             raise StateMismatch(
                 "does not match the epoch that is recorded in the state", field="directory", value=directory.epoch
             )
-        schedule.append(ScheduledDirectory(directory, record.directory_hash, record.effective_height))
+        schedule.append(scheduled)
     last_epoch = schedule[-1].directory.epoch if schedule else 0
     if not schedule or DirectoryRecord.read(tree, last_epoch + 1) is not None:
         raise StateMismatch(f"epoch {last_epoch + 1} is missing", field="directory", value=last_epoch)

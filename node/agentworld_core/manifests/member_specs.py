@@ -289,14 +289,15 @@ class MembershipKeySpec:
         ),
     ] = ""
     #: Keys that must no longer be trusted. Add an entry to revoke a key. Entries cannot be changed or removed, except
-    #: that you may remove an id that is listed in status.unknownKeyIds.
+    #: that you may remove an id that is listed in status.unknownKeyIds or status.archivedKeyIds.
     revoked: Annotated[
         tuple[RevokedSpec, ...],
         # Without a server-side default, removing the whole list would bypass the transition rule below.
         items(section(RevokedSpec), unique_by=["keyId"], default=[]),
         Rule(
             "oldSelf.{path}.all(o, self.{path}.exists(n, n.keyId == o.keyId) || (has(oldSelf.status)"
-            " && has(oldSelf.status.unknownKeyIds) && o.keyId in oldSelf.status.unknownKeyIds))",
+            " && has(oldSelf.status.unknownKeyIds) && o.keyId in oldSelf.status.unknownKeyIds) || (has(oldSelf.status)"
+            " && has(oldSelf.status.archivedKeyIds) && o.keyId in oldSelf.status.archivedKeyIds))",
             "an entry of revoked cannot be removed, because a revocation is permanent",
         ),
     ] = ()
@@ -337,7 +338,7 @@ class MembershipKeySpec:
 
         ``settled`` is true once the key for ``old.generation`` has been created. From then on, ``secret_ref`` can
         change only together with the generation. Entries of ``revoked`` are normally permanent. ``unknown_key_ids``
-        lists the entries that match no key, and may therefore be removed.
+        lists the entries that match no key or are archived, and may therefore be removed.
         """
         if self.generation < old.generation:
             yield InvalidField(

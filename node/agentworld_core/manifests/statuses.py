@@ -392,7 +392,7 @@ class WorldStatus:
     selector: Annotated[str, text(1024)] = ""  #: Label selector of the validator pods, for the scale subresource.
     #: Active membership directory, which is the signed list of validators and their keys.
     directory: DirectoryState | None = None
-    #: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
+    #: The most recently revoked keys, each with the nodes that have not confirmed the revocation.
     revocations: Annotated[tuple[Revocation, ...], items(section(Revocation), 1024, unique_by=["keyId"])] = ()
     revoked_keys: Count = None  #: Total number of revoked keys.
     #: Ids of the active modules that neither a WorldModule nor the genesis declares. At most 64 are listed.
@@ -459,6 +459,7 @@ class ValidatorStatus:
     evidence: Annotated[tuple[Evidence, ...], items(section(Evidence), 16, unique_by=["hash"])] = ()
 
 
+MAX_LISTED_GENERATIONS = 64
 KEY_STATES = ("Pending", "Trusted", "Active", "Retiring", "Retired", "Revoked")
 
 
@@ -496,13 +497,17 @@ class MembershipKeyStatus:
     active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the active key.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the active key, as 64 hex digits.
     #: Generations of this key, oldest first. Only the latest 64 are listed.
-    keys: Annotated[tuple[KeyGeneration, ...], items(section(KeyGeneration), 64, unique_by=["keyId"])] = ()
+    keys: Annotated[
+        tuple[KeyGeneration, ...], items(section(KeyGeneration), MAX_LISTED_GENERATIONS, unique_by=["keyId"])
+    ] = ()
     next_rotation_time: Time = ""  #: Time of the next scheduled rotation. Not set if no rotation is scheduled.
     #: Time at which the pending creation, rotation or revocation of a key is considered stalled, and the Degraded
     #: condition becomes True. Not set while nothing is pending.
     progress_deadline: Time = ""
     #: Ids in spec.revoked that match no key of the world. These entries have revoked nothing, and may be removed.
     unknown_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
+    #: Ids in spec.revoked that may be removed to make room. The ledger records these old revocations permanently.
+    archived_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
     #: Never set. Use the Degraded condition instead.
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
     #: Never set. Use nextRotationTime and progressDeadline instead.

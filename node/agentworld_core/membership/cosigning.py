@@ -34,6 +34,7 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
 )
 from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft
+from agentworld_core.membership.omitted import NONE_OMITTED, OmittedRevocations, revocation_limit
 from agentworld_core.membership.parties import (
     address_of,
     check_party_limits,
@@ -44,7 +45,7 @@ from agentworld_core.membership.parties import (
     voting_config,
     with_party_labels,
 )
-from agentworld_core.messages import MAX_REVOKED, Directory, Genesis, Member, Revocation
+from agentworld_core.messages import Directory, Genesis, Member, Revocation
 from agentworld_core.signing import Signer, unsigned
 
 _MAX_CLOCK_SKEW_MS = 3_600_000
@@ -56,11 +57,13 @@ class MembershipHistory:
 
     ``owners`` maps each key id that was ever trusted to its party, or to an empty string if several parties have listed
     it. ``seats_since`` is the last epoch that changed the members, their weights, the governance threshold, the fault
-    model or the protocol version.
+    model or the protocol version. ``key_ids`` has all keys that were ever trusted, also in a world without parties.
     """
 
     owners: Mapping[str, str] = field(default_factory=dict)
     seats_since: int = 0
+    key_ids: frozenset[str] = frozenset()
+    omitted: OmittedRevocations = NONE_OMITTED
 
     def then(self, before: Directory | None, directory: Directory) -> MembershipHistory:
         """Return the history extended by ``directory``. ``before`` is its predecessor, or None if there is none."""
@@ -72,7 +75,17 @@ class MembershipHistory:
             for key_id in (governance_of(member), *(key.key_id for key in member.keys)):
                 owners[key_id] = party if owners.get(key_id, party) == party else ""
         is_unchanged = before is not None and voting_config(before) == voting_config(directory)
-        return MembershipHistory(owners, self.seats_since if is_unchanged else directory.epoch)
+        trusted = trusted_key_ids(directory)
+        return MembershipHistory(
+            owners,
+            self.seats_since if is_unchanged else directory.epoch,
+            self.key_ids if trusted <= self.key_ids else self.key_ids | trusted,
+            self.omitted if before is None else self.omitted.after(before, directory),
+        )
+
+    def has_used(self, party: str, key_id: str) -> bool:
+        """Return whether a key was ever trusted for this party. ``party`` is empty in a world without parties."""
+        return key_id in self.key_ids and self.owners.get(key_id, "") == party
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -173,7 +186,7 @@ class Cosigner:
             )
         else:
             document = dataclasses.replace(desired, expires_at_ms=desired.issued_at_ms + DRAFT_LIFETIME_MS)
-        check_proposal(self.current, document)
+        check_proposal(self.current, document, omitted=self.history.omitted)
         return self.sign(self.build_draft(document, copies))
 
     def sign(self, draft: Draft) -> Draft:
@@ -204,14 +217,14 @@ class Cosigner:
         """
         if isinstance(document, Revocation):
             is_new = document.key_id not in self.revoked and self.now_ms < document.revoked_at_ms + DRAFT_LIFETIME_MS
-            return is_new and document.world_id == self.current.world_id
+            return is_new and document.key_id not in self.history.omitted and document.world_id == self.current.world_id
         if isinstance(document, Genesis) or is_expired(document, self.now_ms) or not document.activation_delay:
             return False
         latest_expiry_ms = self.now_ms + DRAFT_LIFETIME_MS + _MAX_CLOCK_SKEW_MS
         if document.expires_at_ms is None or document.expires_at_ms > latest_expiry_ms:
             return False
         try:
-            check_proposal(self.current, document)
+            check_proposal(self.current, document, omitted=self.history.omitted)
             check_party_limits(document)
         except AgentWorldError:
             return False
@@ -232,7 +245,8 @@ class Cosigner:
         # Stop at half of the capacity, so that one party cannot use up the room for revocations. Also exclude
         # governance keys, because a party needs its key to name a replacement.
         key_id = _revoked_key_id(document)
-        is_routine = len(self.revoked) < MAX_REVOKED // 2 and key_id not in keys.values()
+        revoked_count = len(self.revoked) + len(self.history.omitted)
+        is_routine = revoked_count < revocation_limit(self.current) // 2 and key_id not in keys.values()
         return [party for party in signers if is_routine and self.history.owners.get(key_id) == party]
 
     def _changes_only(self, party: str, proposed: Directory) -> bool:

@@ -9,13 +9,15 @@ additionally applies the revocations that it knows but that no directory lists y
 
 from __future__ import annotations
 
+import bisect
 import dataclasses
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, InvalidSignature, KeyRevoked, StateMismatch, Unauthorized, WrongWorld
 from agentworld_core.ids import check_id
+from agentworld_core.membership.omitted import allows_omission, repeated_revocations
 from agentworld_core.messages import Directory, KeyEntry, Member, Revocation, RevokedKey
 from agentworld_core.signing import key_id_of, signed_bytes, unsigned_id, verify_each
 
@@ -111,6 +113,12 @@ def find_member(directory: Directory, member_id: str) -> Member | None:
     return None
 
 
+def find_revoked(directory: Directory, key_id: str) -> RevokedKey | None:
+    """Return the entry with which a well-formed directory lists a key as revoked, or None."""
+    index = bisect.bisect_left(directory.revoked, key_id, key=lambda entry: entry.key_id)
+    return next((entry for entry in directory.revoked[index : index + 1] if entry.key_id == key_id), None)
+
+
 def key_in_directory(directory: Directory, member_id: str, key_id: str) -> KeyEntry:
     """Return a member's key entry, after checking that the directory trusts the key for this member.
 
@@ -119,7 +127,7 @@ def key_in_directory(directory: Directory, member_id: str, key_id: str) -> KeyEn
     member = find_member(directory, member_id)
     if member is None:
         raise Unauthorized(f"is not a member of epoch {directory.epoch}", field="member_id", value=member_id)
-    if any(revoked.key_id == key_id for revoked in directory.revoked):
+    if directory.revoked and find_revoked(directory, key_id):
         raise KeyRevoked(f"is revoked as of epoch {directory.epoch}", field="key_id", value=key_id)
     for key in member.keys:
         if key.key_id == key_id:
@@ -134,8 +142,11 @@ def trusted_key_ids(directory: Directory) -> set[str]:
 
 def usable_governance(directory: Directory, revoked_key_ids: Collection[str] = ()) -> tuple[KeyEntry, ...]:
     """Return the governance keys that are revoked neither by the directory nor by ``revoked_key_ids``."""
-    revoked = {item.key_id for item in directory.revoked}.union(revoked_key_ids)
-    return tuple(key for key in directory.governance if key.key_id not in revoked)
+    return tuple(
+        key
+        for key in directory.governance
+        if key.key_id not in revoked_key_ids and not find_revoked(directory, key.key_id)
+    )
 
 
 def first_directory(
@@ -181,14 +192,14 @@ def check_first_directory(directory: Directory) -> None:
     _check_governance(directory, directory)
 
 
-def check_next_directory(current: Directory, proposed: Directory) -> None:
+def check_next_directory(current: Directory, proposed: Directory, *, omitted: Container[str] = ()) -> None:
     """Verify that ``proposed`` is a valid, fully signed successor of ``current``.
 
     In addition to passing ``check_proposal``, it must be signed by the governance threshold of ``current``. If it
     changes the governance keys or the threshold, it must meet its own threshold too. Raises an AgentWorldError that
     names the invalid field.
     """
-    check_proposal(current, proposed)
+    check_proposal(current, proposed, omitted=omitted)
     # This is TUF's defense against an arbitrary software attack. The old keys authorize the change, and the new keys
     # prove that they can sign the next epoch.
     _check_signers(proposed, (*current.governance, *proposed.governance))
@@ -197,11 +208,12 @@ def check_next_directory(current: Directory, proposed: Directory) -> None:
         _check_governance(proposed, proposed)
 
 
-def check_proposal(current: Directory, proposed: Directory) -> None:
+def check_proposal(current: Directory, proposed: Directory, *, omitted: Container[str] = ()) -> None:
     """Verify that ``proposed`` is a valid successor of ``current``, ignoring its signatures.
 
-    It must be well-formed, be the next epoch of the same world, link to the hash of ``current``, keep every revocation,
-    and not lower the protocol version. Raises an AgentWorldError that names the invalid field.
+    It must be well-formed, be the next epoch of the same world, link to the hash of ``current``, undo no revocation,
+    and not lower the protocol version. ``omitted`` holds the revoked key ids that only the directories before
+    ``current`` list. Raises an AgentWorldError that names the invalid field.
     """
     if proposed.world_id != current.world_id:
         raise WrongWorld("does not match this world", field="world_id", value=proposed.world_id)
@@ -222,11 +234,14 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
     check_shape(proposed)
     if proposed.rules < current.rules:
         raise StateMismatch(f"must be {current.rules} or more", field="rules", value=proposed.rules)
-    proposed_revocations = {(item.key_id, item.statement) for item in proposed.revoked}
-    for item in current.revoked:
-        if (item.key_id, item.statement) not in proposed_revocations:
-            problem = "a revocation cannot be undone"
-            raise StateMismatch(problem, field="revoked", value=item.key_id, reason=UNDOES_REVOCATION)
+    if allows_omission(current):
+        trusted_ids = sorted(trusted_key_ids(proposed))
+        undone = [key_id for key_id in trusted_ids if key_id in omitted or find_revoked(current, key_id)]
+    else:
+        statements = {item.key_id: item.statement for item in proposed.revoked}
+        undone = [item.key_id for item in current.revoked if statements.get(item.key_id) != item.statement]
+    if undone:
+        raise StateMismatch("a revocation cannot be undone", field="revoked", value=undone[0], reason=UNDOES_REVOCATION)
 
 
 def governance_changed(current: Directory, proposed: Directory) -> bool:
@@ -387,6 +402,8 @@ def next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int
     keys than the threshold. ``check_next_directory`` detects that after signing.
     """
     revoked = {item.key_id: item for item in (*changes.revoked, *current.revoked)}
+    listed_ids = revoked.keys() - {item.key_id for item in current.revoked}
+    listed_ids.update(item.key_id for item in repeated_revocations(current))
     members = current.members if changes.members is None else changes.members
     governance = current.governance if changes.governance is None else changes.governance
     threshold = current.governance_threshold if changes.governance_threshold is None else changes.governance_threshold
@@ -401,7 +418,7 @@ def next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int
         rules=changes.rules or current.rules,
         governance=_sorted_unrevoked(governance, revoked),
         governance_threshold=threshold,
-        revoked=tuple(revoked[key_id] for key_id in sorted(revoked)),
+        revoked=tuple(revoked[key_id] for key_id in sorted(listed_ids)),
         activation_delay=ACTIVATION_DELAY,
         issued_at_ms=now_ms,
         expires_at_ms=None,

@@ -29,6 +29,9 @@ CONFIRM_TIMEOUT_MS = 60_000
 After that, confirmation by a quorum is enough.
 """
 
+KEPT_GENERATIONS = 16
+"""The number of a key's newest generations whose public keys a control plane keeps after they have ended."""
+
 _MAY_NOT_LEAVE = "may not leave"
 _WAIT_MESSAGES = {
     "NotAMember": "{names} is not a member",
@@ -108,6 +111,14 @@ class KeyRing:
     def active(self) -> KeyEntry | None:
         """The key that currently signs, or None if there is none."""
         return self.by_id(self.active_key_id)
+
+    @property
+    def old_key_ids(self) -> set[str]:
+        """The ids of the generations that need no record once they have ended, because the ledger has their keys.
+
+        The first generation is not among them, because it shows that the genesis belongs to this control plane.
+        """
+        return {item.key_id for item in self.generations[1:-KEPT_GENERATIONS]} - {self.active_key_id}
 
     def by_id(self, key_id: str) -> KeyEntry | None:
         """Return the key with this id, or None if it is not in the ring."""

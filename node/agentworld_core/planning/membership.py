@@ -26,6 +26,13 @@ from agentworld_core.membership.directory import (
     next_directory,
     trusted_key_ids,
 )
+from agentworld_core.membership.omitted import (
+    NONE_OMITTED,
+    OMISSION_VERSION,
+    OMIT_AT,
+    OmittedRevocations,
+    repeated_revocations,
+)
 from agentworld_core.membership.parties import (
     address_of,
     check_party_limits,
@@ -90,6 +97,7 @@ class MembershipInputs:
     """
     genesis_rules: int = 0
     """The protocol version of the genesis. A directory has one only after an upgrade."""
+    omitted: OmittedRevocations = NONE_OMITTED
     now_ms: int
 
 
@@ -132,6 +140,8 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
     else:
         first_change = _first_change([*urgent_steps, members, *ordinary_steps])
         publish, members = _select_change_as_owner(inputs, first_change, members)
+    if publish is not None and inputs.omitted:
+        publish = dataclasses.replace(publish, revoked=_without_omitted(inputs, publish.revoked))
     steps = [(name, rotation.step) for name, rotation in rotations.items()]
     return MembershipPlan(
         keys_to_create=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
@@ -145,6 +155,16 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
         rotations=rotations,
         members=members,
     )
+
+
+def _without_omitted(inputs: MembershipInputs, entries: Iterable[RevokedKey]) -> tuple[RevokedKey, ...]:
+    return tuple(entry for entry in entries if entry.key_id not in inputs.omitted)
+
+
+def _version_for_omission(inputs: MembershipInputs) -> int:
+    """Return the version of the genesis if a directory must state it so that revocations can be omitted, or else 0."""
+    is_needed = len(inputs.current.revoked) >= OMIT_AT and inputs.current.rules < OMISSION_VERSION
+    return inputs.genesis_rules if is_needed and inputs.genesis_rules >= OMISSION_VERSION else 0
 
 
 def _first_change(steps: Iterable[Step]) -> DirectoryChanges | None:
@@ -217,7 +237,9 @@ def _upgrade_as_party(inputs: MembershipInputs) -> Step:
     which versions the others support, so it checks only its own validators.
     """
     wanted = inputs.topology.world.spec.governance.rules or 0
-    if wanted <= max(inputs.current.rules, inputs.genesis_rules) or inputs.pending is not None:
+    if wanted <= max(inputs.current.rules, inputs.genesis_rules):
+        wanted = _version_for_omission(inputs)
+    if not wanted or inputs.pending is not None:
         return Done()
     own = [member for member in inputs.current.members if member.member_id not in inputs.remote_members]
     upgrade = DirectoryChanges(rules=wanted, reason=f"upgrade to protocol version {wanted}")
@@ -282,7 +304,7 @@ def build_next_directory(current: Directory, changes: DirectoryChanges, *, now_m
     unlisted = sorted(
         (entry for entry in revocations if entry.key_id not in listed), key=lambda entry: entry.key_id not in trusted
     )
-    revocations = unlisted[: MAX_REVOKED - len(listed)]
+    revocations = unlisted[: MAX_REVOKED - len(repeated_revocations(current))]
     reason = (changes.reason or "")[:MAX_REASON_LENGTH]
     changes = dataclasses.replace(
         changes, members=members, governance=governance, revoked=tuple(revocations), reason=reason
@@ -426,9 +448,9 @@ def _settings_change(
     would change.
     """
     current = inputs.current
-    protocol_version = current.rules
+    protocol_version = max(current.rules, _version_for_omission(inputs))
     if not keep_protocol_version:
-        protocol_version = max(current.rules, inputs.topology.world.spec.governance.rules or 0)
+        protocol_version = max(protocol_version, inputs.topology.world.spec.governance.rules or 0)
     keys, threshold = _next_governance(inputs, None)
     fault_model = current.fault_model if keep_fault_model else inputs.topology.world.spec.consensus.fault_model
     current_settings = (len(current.governance), current.governance_threshold, current.fault_model, current.rules)
@@ -473,11 +495,10 @@ def _unlisted_revocations(inputs: MembershipInputs) -> DirectoryChanges | None:
     Returns None if there are none, or if none of them can be listed yet.
     """
     listed = {entry.key_id for entry in inputs.current.revoked}
-    missing = tuple(entry for entry in inputs.revoked if entry.key_id not in listed)
+    missing = _without_omitted(inputs, (entry for entry in inputs.revoked if entry.key_id not in listed))
     changes = DirectoryChanges(revoked=missing, reason="list revoked keys")
-    if not missing or len(build_next_directory(inputs.current, changes, now_ms=inputs.now_ms).revoked) == len(listed):
-        return None
-    return changes
+    entries = build_next_directory(inputs.current, changes, now_ms=inputs.now_ms).revoked if missing else ()
+    return changes if any(entry.key_id not in listed for entry in entries) else None
 
 
 def _loses_all_keys(member: Member, key_id: str, revoked_ids: Collection[str]) -> bool:

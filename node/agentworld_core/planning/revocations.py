@@ -18,8 +18,9 @@ from agentworld_core.membership.directory import (
     is_shared,
     trusted_key_ids,
 )
+from agentworld_core.membership.omitted import NONE_OMITTED, OmittedRevocations, revocation_limit
 from agentworld_core.membership.revocation import check_governance_remains
-from agentworld_core.messages import MAX_REVOKED, Directory
+from agentworld_core.messages import Directory
 from agentworld_core.planning.member_changes import explain_missing_quorum
 
 FORCE_REVOKE = "agentworld.dev/force-revoke"
@@ -70,6 +71,7 @@ def plan_revocations(
     *,
     own_key_ids: Collection[str] = (),
     present: Collection[str] = (),
+    omitted: OmittedRevocations = NONE_OMITTED,
 ) -> RevocationPlan:
     """Decide for each pending entry of ``spec.revoked`` whether to sign it now, defer it or refuse it.
 
@@ -84,12 +86,13 @@ def plan_revocations(
     revoked = {*already_revoked, *listed}
     trusted, governance_ids = trusted_key_ids(directory), {key.key_id for key in directory.governance}
     world_key_ids = trusted.union(own_key_ids)
-    capacity = MAX_REVOKED - len(listed | (revoked & world_key_ids))
+    limit = revocation_limit(directory)
+    capacity = limit - len(omitted) - len(listed | (revoked & world_key_ids))
     requests = [
         RevocationRequest(key.name, entry, key.metadata.annotations.get(FORCE_REVOKE) == "true")
         for key in keys
         for entry in key.spec.revoked
-        if entry.key_id not in revoked
+        if entry.key_id not in revoked and entry.key_id not in omitted
     ]
     # Keys that the nodes currently trust are the most urgent.
     requests.sort(key=lambda request: request.entry.key_id not in trusted)
@@ -104,7 +107,7 @@ def plan_revocations(
         if not request.forced and key_id in governance_ids and not is_shared(directory):
             problem = _explain_governance_loss(directory, key_id, revoked)
         if len(sign) >= capacity:
-            refused[key_id] = f"the limit of {MAX_REVOKED} revoked keys has been reached; {_ROTATE_INSTEAD}"
+            refused[key_id] = f"the limit of {limit} revoked keys has been reached; {_ROTATE_INSTEAD}"
         elif problem:
             refused[key_id] = problem
         elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):

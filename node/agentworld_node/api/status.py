@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import shutil
 import time
 from importlib import metadata
-from pathlib import Path
 from typing import Any
 
 from agentworld_client.status import (
@@ -35,7 +35,6 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.descriptions import HiddenParts
 from agentworld_node.api.open_proposals import OpenProposals
 from agentworld_node.node import Node
-from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
 
@@ -92,7 +91,8 @@ class StatusReporter:
             pending=None if chain.pending is None else _epoch(chain.pending),
             upgrade_due=ledger.executes and chain.is_upgrade_due,
             revoked_set_hash=revocations.hash,
-            revoked=tuple(sorted(revocations.key_ids)),
+            revoked=revocations.recent_key_ids(chain.scheduled_at(chain.next_height).omitted),
+            revoked_count=len(revocations),
             checkpoint_ms=node.revocation_comparer.checkpoint_ms,
             reconciliation=node.revocation_comparer.report,
             active_key_id="" if signer is None else signer.key_id,
@@ -198,8 +198,11 @@ def used_ratio(node: Node) -> float:
 
     As in ``df``, space that is reserved for other users counts as neither used nor free.
     """
-    volume = LOCAL_FILES.volume(Path(node.config.data_folder))
-    return 0.0 if volume is None else (volume.size - volume.free) / volume.size
+    try:
+        disk = shutil.disk_usage(node.config.data_folder)
+    except OSError:
+        return 0.0
+    return disk.used / max(disk.used + disk.free, 1)
 
 
 def _members(node: Node) -> tuple[MemberSeen, ...]:

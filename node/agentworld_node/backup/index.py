@@ -16,7 +16,7 @@ import contextlib
 import dataclasses
 import math
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 
 from agentworld_client.bucket.layout import (
@@ -210,7 +210,8 @@ class BucketIndex:
 
         Returns whether any of them is new since the last call. The scan checks the content of the others.
         """
-        epochs, revoked = self._uploaded_counts if self._uploaded_documents else (1, 0)
+        known = len(self._uploaded_documents)
+        epochs, revoked = self._uploaded_counts if known else (1, 0)
         carried, revocations = self.ledger.chain.carried, self.ledger.revocations
         counts = len(carried), len(revocations)
         documents = self.documents(carried[epochs:], revocations.in_order[revoked:])
@@ -220,9 +221,14 @@ class BucketIndex:
             if name not in listed and not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
                 await self.store.put_or_repair(path, content())
                 self.on_progress()
-        self._uploaded_documents.update(new)
-        self._uploaded_counts = counts
+        if len(self._uploaded_documents) == known:  # otherwise a scan has found a loss in the meantime
+            self._uploaded_documents.update(new)
+            self._uploaded_counts = counts
         return bool(new)
+
+    def forget_documents(self) -> None:
+        """Make the next upload look for all documents in the bucket again."""
+        self._uploaded_documents.clear()
 
     async def _list_documents(self) -> set[str]:
         """Return the names of the membership directories and revocations in the bucket."""

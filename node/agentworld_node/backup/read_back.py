@@ -116,8 +116,12 @@ class ReadBack:
         """Run the check with which every restore starts."""
         return await self.attempt(self._read_restore_point)
 
+    @property
+    def _has_many_documents(self) -> bool:
+        return max(len(self._ledger.chain.directories), len(self._ledger.revocations)) > 2 * DOCUMENTS_PER_SCAN
+
     async def _read_restore_point(self) -> None:
-        if max(len(self._ledger.chain.directories), len(self._ledger.revocations)) > 2 * DOCUMENTS_PER_SCAN:
+        if self._has_many_documents:
             await self._source.block(await find_newest_height(self._source))  # the documents are read in turn
             return
         chain = await check_restorable(self._source)
@@ -159,6 +163,8 @@ class ReadBack:
             return data
 
         if await self._store.get_intact(path, compare, limit=DEFAULT_LIMIT) is None:
+            if self._has_many_documents:  # those that this scan does not read may be lost too
+                self._index.forget_documents()
             raise NotFound("object not found in the bucket", field=path)
         self._intact.add(name)
 

@@ -177,7 +177,7 @@ class SegmentIndex(BucketIndex):
         """Check all objects again, because the bucket may have been emptied."""
         self.needs_scan = True
         self._has_marker = False
-        self._uploaded_documents.clear()
+        self.forget_documents()
         self.snapshots.forget_uploads()
 
     async def _adopt(self, tip: int, head: Head | None) -> None:

@@ -6,7 +6,6 @@ from typing import Annotated
 
 from agentworld_core.codec import U64, Hash, decode, encode, items_up_to, message
 from agentworld_core.consensus.events import DurableVotes, LockedValue
-from agentworld_core.hashing import content_id
 from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.messages import MAX_MEMBERS, ProposalBody, Round, Vote
 from agentworld_node.storage.votes_file import PROPOSAL, VOTE, SignedMessage, VotesFile
@@ -58,8 +57,7 @@ def create_log_start(chain: ChainLinks) -> LogStart:
     A node that starts from a snapshot needs these, because it does not have the blocks that introduced the directories.
     """
     carried = [
-        StoredDirectory(item.directory.epoch, content_id(encode(item.directory)), item.effective_height)
-        for item in chain.carried[1:]
+        StoredDirectory(item.directory.epoch, item.content_hash, item.effective_height) for item in chain.carried[1:]
     ]
     return LogStart(chain.genesis_hash, tuple(carried))
 

@@ -43,8 +43,9 @@ class Recovery:
         self._world = world
         self.revocations = RevocationSet()
         self.evidence = EvidenceSet()
-        for data in world.statements(REVOCATION):
-            self.revocations.add(decode(Revocation, data, limit=RECORD_LIMIT))
+        statements = [decode(Revocation, data, limit=RECORD_LIMIT) for data in world.statements(REVOCATION)]
+        for statement in sorted(statements, key=lambda item: item.revoked_at_ms):
+            self.revocations.add(statement)
         for data in world.statements(EVIDENCE):
             self.evidence.add(decode(Equivocation, data, limit=RECORD_LIMIT))
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
+from collections.abc import Container
 from functools import cached_property
 
 from agentworld_client.util.clock import monotonic_ms, world_ms
@@ -19,7 +20,15 @@ from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
 from agentworld_core.ids import topic
-from agentworld_core.membership.directory import EARLY, EXPIRED, OUTDATED, check_proposal, is_expired, usable_governance
+from agentworld_core.membership.directory import (
+    EARLY,
+    EXPIRED,
+    OUTDATED,
+    check_proposal,
+    find_revoked,
+    is_expired,
+    usable_governance,
+)
 from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft
 from agentworld_core.messages import Directory, Revocation, directory_or_revocation
 from agentworld_core.signing import unsigned, unsigned_id
@@ -130,7 +139,7 @@ class DraftExchange:
         latest, revoked = self.ledger.chain.directories[-1].directory, self.ledger.revocations.key_ids
         if existing is None:
             self._check_time(copy)
-            _check_applicable(copy, latest)
+            _check_applicable(copy, latest, self.ledger.chain.directories[-1].omitted)
         signatures = {signature.key_id: signature for signature in (existing.document.signatures if existing else ())}
         additional = {
             signature.key_id: signature for signature in copy.signatures if signature.key_id not in signatures
@@ -221,18 +230,18 @@ class DraftExchange:
         return self._encoded_genesis
 
 
-def _check_applicable(document: Directory | Revocation, latest: Directory) -> None:
+def _check_applicable(document: Directory | Revocation, latest: Directory, omitted: Container[str]) -> None:
     """Raise an AgentWorldError if a partially signed document would be invalid even with enough signatures.
 
     ``latest`` is the latest membership directory, against which the document is checked.
     """
     if isinstance(document, Directory):
-        check_proposal(latest, document)
+        check_proposal(latest, document, omitted=omitted)
         if document.activation_delay == 0:
             raise InvalidField("must be at least 1 block", field="activation_delay", value=0)
     elif document.world_id != latest.world_id:
         raise WrongWorld("refers to a different world", field="world_id", value=document.world_id)
-    elif any(item.key_id == document.key_id for item in latest.revoked):
+    elif document.key_id in omitted or find_revoked(latest, document.key_id):
         # Refuse the draft only once a directory lists the revocation, not as soon as this node knows it. If one of its
         # signing keys is replaced before that, the revocation has to be signed again.
         raise StateMismatch("is already revoked", field="key_id", value=document.key_id, reason=OUTDATED)

@@ -26,7 +26,6 @@ from agentworld_core.membership.directory import (
     EXPIRED,
     FORKED,
     OUTDATED,
-    check_next_directory,
     directory_hash,
     is_expired,
 )
@@ -60,7 +59,7 @@ MAX_REPEATED_REVOCATIONS = 64
 """The maximum number of revocations that are gossiped repeatedly. Any others spread through anti-entropy."""
 MESSAGE_LIMIT = 1024 * 1024
 AUDITED_EPOCHS = 64
-"""At startup, the audit log is backfilled with up to this many of the newest membership directories."""
+"""At startup, the audit log is backfilled with up to this many of the newest directories, and of revocations."""
 CONTROL_REQUESTER = "control"
 """The requester that the audit log names for documents that were submitted through the control API."""
 
@@ -102,9 +101,11 @@ class SharedRevocations(SignedSet[Revocation]):
         # Use ``forced``, because the node that accepted the revocation from governance has already checked that enough
         # governance keys remain. If each node repeated that check against its own revocations, their sets could differ
         # forever.
-        latest = self.ledger.chain.directories[-1].directory
+        latest = self.ledger.chain.directories[-1]
         with audited_refusal(self.audit, item, peer_id):
-            check_revocation(item, latest, revoked_key_ids=self.keyring.revocations.key_ids, forced=True)
+            check_revocation(
+                item, latest.directory, revoked_key_ids=self.keyring.revocations, forced=True, omitted=latest.omitted
+            )
 
     async def add(self, item: Revocation) -> bool:
         await self.ledger.store_revocation(item)
@@ -146,7 +147,7 @@ class MembershipRole:
         # audit log may have been created later than the ledger.
         for scheduled in self.ledger.chain.directories[-AUDITED_EPOCHS:]:
             audit_applied(self.audit, scheduled.directory)
-        for statement in self.keyring.revocations.statements:
+        for statement in self.keyring.revocations.in_order[-AUDITED_EPOCHS:]:
             audit_applied(self.audit, statement)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
@@ -189,6 +190,7 @@ class MembershipRole:
                 self._latest_directory(),
                 revoked_key_ids=self.keyring.revocations.key_ids,
                 forced=force or statement.key_id in self.keyring.revocations,
+                omitted=self.ledger.chain.directories[-1].omitted,
             )
         is_new = statement.key_id not in self.keyring.revocations
         await self.exchange.store(statement)
@@ -228,7 +230,7 @@ class MembershipRole:
             message = "must be at least 1 block, because only a restore may activate validators without a vote"
             raise InvalidField(message, field="activation_delay", value=0)
         # 2. The directory must follow the latest one, and be signed by enough governance keys that are not revoked.
-        check_next_directory(latest, proposed)
+        self.ledger.chain.directories[-1].check_next(proposed)
         now_ms = world_ms(self.ledger.chain)
         if is_expired(proposed, now_ms):
             remedy = f"sign it again with a later expiry (the world's current time is {now_ms} ms)"

@@ -439,6 +439,7 @@ export async function connect({ gateway = "", id, keyFile, token, ca } = {}) {
 export class Prover {
   #credentials;
   #directories = [];
+  #revokedIds = new Set();
   /** @type {Promise<any>} */
   #lastLookup = Promise.resolve();
 
@@ -478,7 +479,7 @@ export class Prover {
     }
     while (this.#directories.length < epoch) {
       const next = decodeMessage("directory", await this.#fetchCbor(`v1/directories/${this.#directories.length + 1}`));
-      await checkNextDirectory(this.#directories.at(-1), next);
+      await checkNextDirectory(this.#directories.at(-1), next, this.#revokedIds);
       this.#directories.push(next);
     }
     return this.#directories[epoch - 1];

@@ -115,6 +115,7 @@ const signedBytes = (kind, world, unsigned) =>
 
 // Membership directories.
 
+const OMISSION_VERSION = 7; // from this protocol version, a directory need not repeat earlier revocations
 const SIGNATURES_INDEX = MESSAGE_FIELDS.directory.findIndex((field) => String(field).startsWith("signatures"));
 const unsignedDirectory = ({ encoded }) => encoded.map((item, index) => (index === SIGNATURES_INDEX ? [] : item));
 
@@ -125,18 +126,23 @@ export const directoryHash = (directory) => contentId(encode(unsignedDirectory(d
  * Throw unless the membership directory `next` is a valid successor of `previous`.
  *
  * The previous governance must have signed it. If it changes the governance keys or threshold, the new governance must
- * have signed it as well.
+ * have signed it as well. `revokedIds` collects the revoked keys of all earlier epochs, so pass one set to all calls.
  */
-export async function checkNextDirectory(previous, next) {
+export async function checkNextDirectory(previous, next, revokedIds = new Set()) {
   check(next.world_id === previous.world_id, "the membership directory belongs to a different world");
   check(next.epoch === previous.epoch + 1, `expected directory epoch ${previous.epoch + 1}, got ${next.epoch}`);
   check(next.previous_hash === directoryHash(previous), "the membership directory has the wrong previous hash");
   checkDirectoryStructure(next);
   const revocations = new Set(next.revoked.map((entry) => `${entry.key_id} ${entry.statement}`));
   check(
-    previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
+    previous.rules >= OMISSION_VERSION ||
+      previous.revoked.every((entry) => revocations.has(`${entry.key_id} ${entry.statement}`)),
     "the membership directory omits an earlier revocation",
   );
+  check((next.rules ?? 0) >= (previous.rules ?? 0), "the membership directory lowers the protocol version");
+  for (const entry of previous.revoked) revokedIds.add(entry.key_id);
+  const trusted = [...next.governance, ...next.members.flatMap((member) => member.keys)];
+  check(!trusted.some((key) => revokedIds.has(key.key_id)), "the membership directory trusts a revoked key");
   const keys = new Map([...previous.governance, ...next.governance].map((key) => [key.key_id, key]));
   const signers = next.signatures.map((entry) => entry.key_id);
   check(isUnique(signers), "the membership directory is signed twice by the same key");

@@ -55,6 +55,9 @@ MAX_RECENT_BANS = 3
 # Bans in the peer scores apply to a subject. A ban for this subject disconnects the peer, even if it is a member.
 CONNECTION_SUBJECT = "any connection"
 MAX_MEMBERSHIP_RECORD_BYTES = 1024 * 1024
+# The membership record grows with each epoch, so an old world does not publish it. A node that is behind then gets the
+# directories with a snapshot offer or with their blocks.
+MAX_PUBLISHED_EPOCHS = 512
 
 
 @dataclass(eq=False, kw_only=True)
@@ -118,8 +121,8 @@ class PeerFinder:
         if head is None:
             return False
         values = {head.block_hash: (head_key(self._world_id), encode(head))}
-        membership = self._own_membership_record()
-        if membership.directories:
+        if 1 < len(self.ledger.chain.carried) <= MAX_PUBLISHED_EPOCHS:
+            membership = self._own_membership_record()
             values[membership.directories[-1].content_hash] = (membership_key(self._world_id), encode(membership))
         keys = [*values, *self._snapshot_key()]
         keys += keys_of_blocks(self._world_id, self._first_served(), head.height)
@@ -296,8 +299,8 @@ class PeerFinder:
 
     def _directory(self, epoch: int) -> Directory | None:
         """Return the membership directory of an epoch from the ledger or from a lookup, or None if it is unknown."""
-        fetched = next((directory for directory in self._fetched_directories if directory.epoch == epoch), None)
-        return self.ledger.directory(epoch) or fetched
+        fetched = self._fetched_directories
+        return self.ledger.directory(epoch) or (fetched[epoch - 1] if 1 <= epoch <= len(fetched) else None)
 
     async def _look_up_directories(self) -> None:
         """Look up and fetch the membership directories that are newer than the ledger's, to verify newer heads."""

@@ -235,7 +235,11 @@ class StateSync:
         if not height:
             return False
         later_directories = (await source.directories())[1:]
-        directory_ids, step = tuple(content_id(encode(item)) for item in later_directories), interval
+        directory_ids, step = tuple[str, ...](), interval
+        for start in range(0, len(later_directories), MAX_IDS):
+            blobs = [encode(item) for item in later_directories[start : start + MAX_IDS]]
+            await self.ledger.store_blobs(blobs)  # so that they are not downloaded a second time
+            directory_ids += tuple(map(content_id, blobs))
         while True:
             try:
                 offer = SnapshotOffer(await source.block(height), directory_ids)

@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 from agentworld_client.credentials import internal_credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
-from agentworld_control.backend import SignedDocuments, key_reuse_error
+from agentworld_control.backend import SignedDocuments, fit_revocations, key_reuse_error
 from agentworld_core.access import InternalKey
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -45,6 +45,8 @@ from agentworld_operator.resources.objects import Object, data_of, name_of
 log = logging.getLogger(__name__)
 
 _REVOCATION_PREFIX = "revocation-"
+MAX_DELETED_SECRETS = 64
+"""The limit for one key in one reconcile. Earlier releases may have left thousands, which must not delay other work."""
 
 
 class KubernetesBackend:
@@ -63,6 +65,8 @@ class KubernetesBackend:
         self._context = context
         self._applier = applier
         self._world = topology.world.metadata
+        references = [key.spec.secret_ref for key in topology.keys]
+        self._referenced_secrets = {reference.name for reference in references if reference is not None}
         self._is_party = bool(topology.party)
         self._validator_of_key = {key.name: key.spec.validator for key in topology.keys}
         config = applier.get_owned("ConfigMap", objects.membership_config(self._world.name)) or {}
@@ -214,6 +218,26 @@ class KubernetesBackend:
                 await self._applier.patch(live, {"data": {files.PRIVATE_KEY: None}})
         self._reload_key(key)
 
+    async def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
+        """Delete the Secrets of the given generations, if we have created them and they hold only a public key."""
+        names = [stored.secret for stored in self.stored_keys[key].keys if stored.entry.key_id in key_ids]
+        secrets = [self._applier.get_owned("Secret", name) for name in names if name not in self._referenced_secrets]
+        unneeded = [
+            live
+            for live in secrets
+            if live and live.get("type") == files.KEY_SECRET_TYPE and data_of(live).keys() <= {"key-id", "public-key"}
+        ]
+        for live in unneeded[:MAX_DELETED_SECRETS]:
+            await self._applier.delete(live)
+        self._reload_key(key)
+
+    async def supplied_key_id(self, key: MembershipKey) -> str:
+        """Return the id of the key in ``spec.publicKey`` or ``spec.secretRef``, or an empty string."""
+        if key.spec.secret_ref is not None:
+            field = f"MembershipKey {key.name} spec.secretRef"
+            return (await self._read_referenced_key(key.spec.secret_ref, field)).key_id
+        return key_id_of(bytes.fromhex(key.spec.public_key)) if key.spec.public_key else ""
+
     def _reload_key(self, name: str) -> None:
         self.stored_keys.update(read_keys([name], self._applier.owned("Secret")))
 
@@ -279,8 +303,8 @@ class KubernetesBackend:
     async def store(self, signed: SignedDocuments) -> None:
         """Write the signed documents and the active governance keys to the membership ConfigMap, if there are any."""
         documents = {
-            f"{_REVOCATION_PREFIX}{key_id}.cbor": encode(statement)
-            for key_id, statement in sorted(signed.revocations.items())
+            f"{_REVOCATION_PREFIX}{statement.key_id}.cbor": encode(statement)
+            for statement in fit_revocations(signed.revocations.values())
         }
         if signed.directory is not None:
             documents[files.DIRECTORY_FILE] = encode(signed.directory)

@@ -135,7 +135,8 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
     confirmed_ids = {key_id for status in nodes.statuses.values() for key_id in status.revoked}
     for key in scope.topology.keys:
         requested_ids = {entry.key_id for entry in key.spec.revoked}.difference(nodes.membership.revocations.unknown)
-        if FORCE_REVOKE in key.metadata.annotations and requested_ids and requested_ids <= confirmed_ids:
+        are_applied = all(key_id in nodes.membership.history.omitted for key_id in requested_ids - confirmed_ids)
+        if FORCE_REVOKE in key.metadata.annotations and requested_ids and are_applied:
             await applier.remove_annotation(scope.snapshot.raw_keys[key.name], FORCE_REVOKE)
 
 

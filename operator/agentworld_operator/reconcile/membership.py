@@ -75,6 +75,11 @@ async def advance_membership(
             for key in scope.snapshot.raw_keys.values()
             for key_id in (key.get("status") or {}).get("unknownKeyIds") or ()
         ],
+        archived_key_ids=[
+            key_id
+            for key in scope.snapshot.raw_keys.values()
+            for key_id in (key.get("status") or {}).get("archivedKeyIds") or ()
+        ],
     )
     previous = scope.context.membership.get(genesis_result.genesis_hash)
     result = await reconcile_membership(scope.backend, membership_input, acting=acting, before=previous)

@@ -334,7 +334,7 @@ class _Rollout:
         # A node of an older release reports an empty peer id.
         if member is not None and member.peer_id and status.peer_id not in ("", member.peer_id):
             yield "has a network identity that the other validators have not accepted yet"
-        if not set(self._membership.statements) <= set(status.revoked):
+        if not set(self._membership.statements) <= self._membership.confirmed_by(status):
             yield "has not received all key revocations yet"
         if node.votes and not status.voting:
             yield "is not voting yet"

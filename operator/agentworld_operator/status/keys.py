@@ -12,7 +12,7 @@ from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, u
 from agentworld_control.deadlines import keep_deadline
 from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys
 from agentworld_core.manifests.resources import MembershipKey
-from agentworld_core.manifests.statuses import MembershipKeyStatus
+from agentworld_core.manifests.statuses import MAX_LISTED_GENERATIONS, MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_idle
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
@@ -37,9 +37,10 @@ def key_status(
     active = generations.by_id(facts.membership.active.get(key.name, ""))
     rows = [
         _generation_row(facts, key, generation, rotation, stored_rows.get(generation.entry.key_id) or {})
-        for generation in reversed(generations.keys)
+        for generation in reversed(generations.keys[-MAX_LISTED_GENERATIONS:])
     ]
     unknown_ids = _unknown_key_ids(facts, key)
+    archived_ids = set(facts.membership.archived_key_ids)
     rotating = _rotating_condition(facts, key, generations, rotation)
     revocations = _revocations_condition(facts, key, unknown_ids)
     ready = _ready_condition(facts, key, active)
@@ -61,6 +62,7 @@ def key_status(
             "nextRotationTime": timestamp(next_rotation_at_ms) if next_rotation_at_ms is not None else "",
             "progressDeadline": timestamp(deadline_ms) if deadline_ms is not None else "",
             "unknownKeyIds": unknown_ids,
+            "archivedKeyIds": [entry.key_id for entry in key.spec.revoked if entry.key_id in archived_ids],
         },
     )
     # The rows were built newest first, so that truncating a long list keeps the newest. Show them oldest first.
@@ -108,8 +110,8 @@ def _generation_row(
             "state": state.value,
             "notBefore": timestamp(since_ms) if since_ms else stored_row.get("notBefore"),
             "notAfter": _not_after(facts, key, state, stored_row),
-            "revokedAt": timestamp(statement.revoked_at_ms) if statement else "",
-            "reason": statement.reason if statement else "",
+            "revokedAt": timestamp(statement.revoked_at_ms) if statement else stored_row.get("revokedAt"),
+            "reason": statement.reason if statement else stored_row.get("reason"),
             "acknowledgedBy": len(facts.listeners) - len(pending),
             "pendingNodes": pending,
         }
@@ -120,7 +122,7 @@ def _key_state(
     facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, stored_row: Mapping[str, Any]
 ) -> KeyState:
     """Return whether ``key_id``, one of a MembershipKey's keys, is pending, active, retiring, retired or revoked."""
-    if key_id in facts.membership.statements:
+    if facts.membership.is_revoked(key_id):
         return KeyState.REVOKED
     for entry, state in rotation.keys if rotation else ():
         if entry.key_id == key_id:
@@ -274,13 +276,14 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
             "the key is being replaced before it is revoked, because the world would otherwise lose its quorum",
         )
     known = [key_id for key_id in requested if key_id not in unknown_ids]
-    if unsigned := [key_id for key_id in known if key_id not in facts.membership.statements]:
+    if unsigned := [key_id for key_id in known if not facts.membership.is_revoked(key_id)]:
         blocked = _why_blocked(facts)
         cause = f"; {blocked[1]}" if blocked else ""
         return false(
             kind, reasons.NODES_PENDING, f"waiting for the revocation to be signed: {listing(unsigned)}{cause}"
         )
-    if pending := list(dict.fromkeys(name for key_id in known for name in facts.unconfirmed(key_id))):
+    recent = [key_id for key_id in known if key_id in facts.membership.statements]
+    if pending := list(dict.fromkeys(name for key_id in recent for name in facts.unconfirmed(key_id))):
         return false(kind, reasons.NODES_PENDING, f"the revocation has not been confirmed by {listing(pending)}")
     if unknown_ids:
         return false(kind, reasons.UNKNOWN_KEY, f"{describe_unknown_keys(unknown_ids)}. You may remove these entries")

@@ -64,7 +64,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "selector": ",".join(f"{key}={value}" for key, value in sorted(selector(world.name, "validator").items())),
             "directory": _directory_status(facts, before.get("directory") or {}),
             "revocations": _revocation_rows(facts),
-            "revokedKeys": len(facts.membership.statements),
+            "revokedKeys": _revoked_count(facts, before),
             "undeclaredModules": [*facts.undeclared_modules],
             "reconcile": _comparison_status(facts, before.get("reconcile") or {}),
             "replay": rows,
@@ -259,6 +259,12 @@ def _directory_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[s
         "hash": directory_hash(facts.directory),
         "appliedBy": len(facts.listeners) - len(facts.behind_directory()),
     }
+
+
+def _revoked_count(facts: WorldFacts, before: Mapping[str, Any]) -> int:
+    """Return the number of revoked keys. Only the nodes know the old ones, so it is kept while none responds."""
+    stored = 0 if facts.membership.in_force else int(before.get("revokedKeys") or 0)
+    return max(facts.membership.revoked_count, stored)
 
 
 def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:

@@ -49,6 +49,7 @@ DOCUMENT: dict[str, Any] = {
     "pending_directory": {"epoch": 5, "hash": "e" * 64, "effective_height": 9},
     "revocations": {
         "set_hash": "f" * 64,
+        "count": 300,
         "key_ids": ["0" * 32],
         "checkpoint_ms": 3,
         "reconciliation": {
@@ -162,6 +163,7 @@ STATUS = NodeStatus(
     directory=Epoch(epoch=4, hash="d" * 64, effective_height=5),
     pending=Epoch(epoch=5, hash="e" * 64, effective_height=9),
     revoked_set_hash="f" * 64,
+    revoked_count=300,
     revoked=("0" * 32,),
     checkpoint_ms=3,
     reconciliation=Reconciliation(

@@ -140,6 +140,14 @@ class MemoryBackend:
             if key_signer.key_id in key_ids:
                 self.write(None, "private", key, number)
 
+    async def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
+        for entry in self.ring(key).generations:
+            if entry.key_id in key_ids:
+                del self.entries["key", key, entry.generation]
+
+    async def supplied_key_id(self, key: MembershipKey) -> str:
+        return key_entry(bytes.fromhex(key.spec.public_key), 1).key_id if key.spec.public_key else ""
+
     def signed(self) -> SignedDocuments:
         return self.entries.get(("signed",), SignedDocuments())
 

@@ -35,7 +35,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.membership.directory import check_next_directory, directory_hash, quorum_weight
-from agentworld_core.membership.revocation import check_revocation, set_hash
+from agentworld_core.membership.directory_chain import collect_omitted
+from agentworld_core.membership.revocation import check_revocation, select_recent, set_hash
 from agentworld_core.messages import Directory, Equivocation, Genesis, Revocation, Revocations
 from agentworld_core.ordering.lease import Writer, WriterTransfer, check_term, check_transfer
 from agentworld_core.planning.topology import WORLD_LABEL
@@ -131,6 +132,7 @@ class FakeNodes:
         self.bucket_ms = 0
         """The time at which the bucket was last complete, or 0 if it never was."""
         self.bucket_height = 0
+        self.bucket_needed_blocks = 0
         self.recovery_point_ms = 0
         self.bucket_problem = ""
         self.other_worlds: tuple[str, ...] | None = None
@@ -152,6 +154,7 @@ class FakeNodes:
         self.sync_reason = ""
         self.roles: dict[str, tuple[str, ...]] = {}
         self.used_percent: dict[str, int] = {}
+        self.seconds_left: int | None = None
         """The disk usage by node id. Other nodes report 10 percent."""
         self.state_bytes = self.state_limit_bytes = 0
         self.beat_problem = ""
@@ -207,7 +210,7 @@ class FakeNodes:
             directory=Epoch(epoch=node.epoch, hash=directory_hash(self.chain[node.epoch - 1])),
             pending=Epoch(epoch=self.pending.epoch, hash=directory_hash(self.pending)) if self.pending else None,
             revoked_set_hash=set_hash(node.revoked),
-            revoked=tuple(sorted(node.revoked)),
+            revoked=tuple(sorted(select_recent(node.revoked.values(), collect_omitted(self.chain[: node.epoch])))),
             active_key_id=self._signing_key(node),
             available_key_ids=tuple(node.available),
             voting=bool(self._signing_key(node)),
@@ -223,11 +226,14 @@ class FakeNodes:
             engine=self.engine,
             engine_problem=self.engine_problem,
             storage_used_percent=self.used_percent.get(node.node_id, 10),
+            storage_seconds_left=self.seconds_left,
             bucket_complete=self.bucket_ms > 0,
             bucket_problem=self.bucket_problem,
             bucket_keys=self.bucket_ms > 0 and self._has_sealed_keys(),
             bucket_complete_ms=self.bucket_ms,
             bucket_height=self.bucket_height,
+            bucket_needed_blocks=self.bucket_needed_blocks,
+            bucket_needed_ms=60_000 * self.bucket_needed_blocks,
             recovery_point_ms=self.recovery_point_ms,
             bucket_other_worlds=self.other_worlds,
             evidence=tuple(EvidenceSummary(hash=evidence_id(proof)) for proof in self.proofs),
@@ -272,7 +278,7 @@ class FakeNodes:
         if self.refuses_directories:
             raise refusal("state_mismatch", "is not what follows", status=self.refuses_directories)
         try:
-            check_next_directory(self.chain[-1], directory)
+            check_next_directory(self.chain[-1], directory, omitted=collect_omitted(self.chain))
         except AgentWorldError as error:
             raise refusal(error.code, error.message) from error
         if self.pending is not None:

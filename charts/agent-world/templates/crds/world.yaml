@@ -294,8 +294,8 @@ spec:
                     maximum: 7
                   maxStateBytes:
                     description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
-                      need about four times as much memory. Use `agentworld proposal state-limit` to change the limit of a
-                      running world. Requires protocol version 4 or later. Fixed when the world is created.
+                      need about four times as much memory. Use spec.governance.maxStateBytes to change the limit of a running
+                      world. Requires protocol version 4 or later. Fixed when the world is created.
                     type: integer
                     format: int64
                     minimum: 65536
@@ -310,8 +310,8 @@ spec:
                   fuelLimit:
                     description: Fuel (computation budget) for one call of a Python rule, or of a module that declares the
                       highest max_gas. Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as
-                      much, and every validator must be able to execute it. Requires protocol version 4 or later. Fixed when
-                      the world is created.
+                      much, and every validator must be able to execute it. Use spec.governance.fuelLimit for a running world.
+                      Requires protocol version 4 or later. Fixed when the world is created.
                     type: integer
                     format: int64
                     minimum: 1000000
@@ -1557,7 +1557,7 @@ spec:
                     minimum: 1
                     maximum: 1000000
                   retainSnapshots:
-                    description: Number of snapshots that each node retains.
+                    description: Number of recent snapshots that each node retains.
                     type: integer
                     format: int32
                     minimum: 1
@@ -4638,6 +4638,20 @@ spec:
                     format: int32
                     minimum: 3
                     maximum: 7
+                  fuelLimit:
+                    description: Fuel for one call of a rule, which is set through a proposal; see the condition LimitsApplied.
+                      If omitted, the world keeps its limit. Requires protocol version 7 or later.
+                    type: integer
+                    format: int64
+                    minimum: 1000000
+                    maximum: 10000000000
+                  maxStateBytes:
+                    description: Size limit of the state in bytes, which is set like fuelLimit. Nodes need about four times
+                      as much memory. Requires protocol version 4 or later.
+                    type: integer
+                    format: int64
+                    minimum: 65536
+                    maximum: 1099511627776
                 x-kubernetes-validations:
                 - rule: 'self.threshold <= (has(self.keys) && size(self.keys) > 0 ? size(self.keys) : 1)'
                   message: threshold must not exceed the number of governance keys, or no change could ever be approved
@@ -4898,7 +4912,7 @@ spec:
                     type: integer
                     format: int32
               revocations:
-                description: The 1,024 most recently revoked keys, each with the nodes that have not confirmed the revocation.
+                description: The most recently revoked keys, each with the nodes that have not confirmed the revocation.
                 type: array
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [keyId]
@@ -4935,6 +4949,9 @@ spec:
                 type: array
                 items:
                   type: string
+              limitsCheckpoint:
+                description: Internal record of the proposals for the limits in spec.governance.
+                type: string
               reconcile:
                 description: Result of the latest revocation reconciliation, which compares the validators' lists of revoked
                   keys. Its times are updated only when another part of the status changes; `agentworld revocations status`
@@ -5118,6 +5135,9 @@ spec:
                     x-kubernetes-list-type: set
                     items:
                       type: string
+                  secondsLeft:
+                    type: integer
+                    format: int64
                   bucketComplete:
                     type: boolean
                   bucketHeight:
@@ -5128,6 +5148,11 @@ spec:
                   bucketTime:
                     type: string
                     format: date-time
+                  bucketNeededBlocks:
+                    type: integer
+                    format: int64
+                  bucketNeededFor:
+                    type: string
                   recoveryPoint:
                     type: string
               endpoints:
@@ -5206,7 +5231,7 @@ spec:
         - rule: '!(has(oldSelf.status) && (has(oldSelf.status.genesisHash) || (has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c,
             c.type == ''Initialized'' && c.status == ''True'')))) || self.spec.genesis == oldSelf.spec.genesis'
           message: 'genesis cannot be changed once the world is initialized, because every block depends on it: change modules
-            through proposals, or create a new World instead'
+            through proposals, set fuelLimit and maxStateBytes in spec.governance, or create a new World instead'
           fieldPath: .spec.genesis
         - rule: '!has(oldSelf.status) || !has(oldSelf.status.genesisHash) || (has(self.spec.join) == has(oldSelf.spec.join)
             && (!has(self.spec.join) || (has(self.spec.join.genesisHash) && self.spec.join.genesisHash == oldSelf.status.genesisHash)))'

@@ -93,6 +93,17 @@ for (const { why, valid, place = "", bundle } of wire.judged_blocks) {
   }
 }
 assert.ok(judged.votes > 10 && judged.directories > 10);
+{
+  // From version 7, a revocation may be omitted, but its key cannot return.
+  const { bundle } = wire.judged_blocks.find((item) => item.valid && decodeMessage("block_bundle", unhex(item.bundle)).batch.directory);
+  const next = { ...decodeMessage("block_bundle", unhex(bundle)).batch.directory, rules: 7 };
+  const previous = { ...first, revoked: [{ key_id: "gone", statement: "" }] };
+  const revokedIds = new Set();
+  await assert.rejects(checkNextDirectory(previous, next), /omits/);
+  await checkNextDirectory({ ...previous, rules: 7 }, next, revokedIds);
+  assert.ok(revokedIds.has("gone"));
+  await assert.rejects(checkNextDirectory(first, next, new Set([next.governance[0].key_id])), /trusts a revoked key/);
+}
 for (const { why, public_key: key, signed_bytes: signed, signature, verifies } of wire.edge_signatures)
   assert.equal(await verifySignature(unhex(key), unhex(signature), unhex(signed)), verifies, why);
 for (const { why, public_key: key, signed_bytes: signed, signature } of wire.unverifiable)

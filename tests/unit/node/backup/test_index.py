@@ -17,6 +17,7 @@ from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.errors import InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id
+from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup import index as bucket_index
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
@@ -51,7 +52,7 @@ def node(
         first_height=first,
         height=height,
         chain=SimpleNamespace(carried=[]),
-        revocations=SimpleNamespace(statements=[]),
+        revocations=RevocationSet(),
         ids_at=lambda at: (content_id(f"{history}{at}".encode()), content_id(f"votes {history}{at}".encode())),
     )
     return BucketIndex(ledger=ledger, store=store, settings=settings_of(sealed=sealed or SealedKeys()))
@@ -182,7 +183,7 @@ async def test_oversized_objects_are_rejected(store: ObjectStore, text_snapshot:
     assert "blocks/000000000001" in caught.value.field
     await store.put(f"{GENESIS}/directories/000002", b"x" * (DEFAULT_LIMIT + 1))
     with pytest.raises(TooLarge) as caught:
-        await source.directories()
+        await source.directory(2)
     assert "directories/000002" in caught.value.field
 
 
@@ -196,7 +197,10 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
         await store.put(f"{GENESIS}/keys/{number:02d}.age", b"%02d" % number + b"x" * 98)
         await store.put(f"{GENESIS}/revocations/{number:02d}", b"x" * 100)
     copies = await source.sealed_keys()
-    assert [copy[:2] for copy in copies] == [b"%02d" % number for number in range(19, 11, -1)]
+    assert [copy[:2] for copy in copies] == [b"%02d" % number for number in range(19, 9, -1)]
+    for number in range(9):
+        await store.put(f"{GENESIS}/keys/{number:015d}-ab.age", b"t%d" % number)
+    assert [copy[:2] for copy in await source.sealed_keys(near_ms=4, limit=4)] == [b"19", b"t5", b"t4", b"t3"]
     with pytest.raises(TooLarge) as caught:
         await source.revocations()
     assert "1000" in caught.value.message

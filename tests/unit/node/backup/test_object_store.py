@@ -26,6 +26,7 @@ from agentworld_client.bucket.object_store import OverwriteRefused, open_store, 
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
+from agentworld_core.membership.revocation import RevocationSet
 from agentworld_node.backup.uploader import BucketUploader
 from tests.unit.node.material import settings_of
 from tests.waiting import eventually
@@ -174,7 +175,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
         genesis_hash="cd" * 32,
         backup_scan="",
         chain=SimpleNamespace(carried=[]),
-        revocations=SimpleNamespace(statements=[]),
+        revocations=RevocationSet(),
         first_height=1,
         height=1,
         failure=None,
