@@ -129,6 +129,8 @@ REQUESTS = {
     "find_snapshot": ("get_blocks", HEIGHT),
     "get_content": ("get_contents", "contents"),
     "get_receipt": ("get_contents", "receipt"),
+    "find_blocks": ("find_blocks", "found_blocks"),
+    "get_activity": ("get_activity", "activity"),
     "get_batch": ("get_batch", "batch_outline"),
     "get_part": ("get_part", "part"),
     "compare_revocations": ("compare_set", "set_difference"),

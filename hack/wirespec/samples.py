@@ -62,6 +62,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.origins import ActionOrigins
+from agentworld_core.search_protocol import Activity, ActivitySpan, FindBlocks, FoundBlocks, GetActivity
 from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_to_bytes, next_size, sketch
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
@@ -311,6 +312,12 @@ def _notice_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     )
     yield "the votes of validator a", GetVotes(world.polka[0].world_id, "a")
     yield "a node that holds one prevote of a", VoteReport(world.polka[0].height, True, world.polka[:1], ())
+    yield "the moves of ada in blocks 1 to 999", FindBlocks(world.polka[0].world_id, 1, 1000, ("agent.moved",), "ada")
+    yield "no match before block 500", FoundBlocks(500, ())
+    yield "blocks 1 to 100 as one span", GetActivity(world.polka[0].world_id, (1, 101))
+    span = ActivitySpan(1_700_000_000_000, 120, 3)
+    yield "120 actions, of which 3 were refused", span
+    yield "one span, from a node that has all blocks", Activity(1, (span,))
 
 
 def _stored_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:

@@ -15,6 +15,7 @@ from agentworld_core.messages import Directory, WorldHeadAnnounce
 
 BLOCKS_PER_KEY = 256
 """The number of consecutive heights that share one provider record."""
+MAX_RECENT_KEYS = 32
 
 
 def proven_height(head: WorldHeadAnnounce, directory_of: Callable[[int], Directory | None]) -> int:
@@ -36,9 +37,12 @@ def key_of_block(world_id: str, height: int) -> str:
 
 
 def keys_of_blocks(world_id: str, first: int, last: int) -> list[str]:
-    """Return the DHT keys of the provider records that cover the heights ``first`` to ``last``, newest first."""
-    start = first - first % BLOCKS_PER_KEY
-    return [blocks_key(world_id, height) for height in reversed(range(start, last + 1, BLOCKS_PER_KEY))]
+    """Return the DHT keys that a provider of the heights ``first`` to ``last`` publishes, newest first.
+
+    These cover the recent blocks and the first one. For the blocks in between, nodes look up a provider of block 1.
+    """
+    starts = range(first - first % BLOCKS_PER_KEY, last + 1, BLOCKS_PER_KEY)
+    return [blocks_key(world_id, height) for height in (*reversed(starts[1:][-MAX_RECENT_KEYS:]), *starts[:1])]
 
 
 class RepublishSchedule:

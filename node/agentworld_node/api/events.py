@@ -32,6 +32,7 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.requests import JSON, accepts_gzip, compressed_json_response, parse_number, query_integer
 from agentworld_node.api.stalls import STALLS
 from agentworld_node.api.subscribers import KEEPALIVE_INTERVAL_SECONDS, BlockRenderer, Subscriber, Subscribers
+from agentworld_node.ledger.event_search import find_heights
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.node import Node
 from agentworld_node.util.aio import offload
@@ -42,13 +43,6 @@ SSE = "text/event-stream"
 READ_BATCH_BLOCKS = 16
 """The number of past blocks that are read and sent in one step."""
 READ_BATCH_BYTES = 1024 * 1024
-SEARCH_BATCH_BLOCKS = 16 * 1024
-"""The number of index entries that are searched in one step. Other readers wait during that step."""
-KINDS_PER_STEP = 8
-"""Scales down the search steps of a filter with many event kinds, because each kind needs its own lookup.
-
-A filter with N times this many kinds searches only 1/N of SEARCH_BATCH_BLOCKS in one step.
-"""
 MAX_SEARCHED_BLOCKS = 1024 * 1024
 """The number of blocks that are searched for one list, so that the client does not wait indefinitely."""
 # Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
@@ -149,19 +143,33 @@ async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, 
 
 
 async def _read_blocks(
-    node: Node, start: int, end: int, event_filter: EventFilter, *, max_blocks: int = READ_BATCH_BLOCKS
+    node: Node, start: int, end: int, event_filter: EventFilter, *, max_blocks: int = MAX_BLOCKS
 ) -> tuple[list[tuple[int, bytes]], int, int]:
     """Read the next few blocks in ``[start, end)`` that match a filter, from a peer if this node does not have them.
 
     Returns the matches as ``(height, JSON)`` pairs, the height to resume at, and the number of blocks that were read.
     """
     if start < node.ledger.first_height:
-        block = await node.history.block_events(start)
-        text = await in_decoder_thread(lambda: BlockRenderer(block).render(event_filter))
-        return ([] if text is None else [(start, text)]), start + 1, 1
+        blocks, next_height = await node.search.read(start, end, event_filter)
+        return await in_decoder_thread(_render_fetched_blocks, blocks, next_height, event_filter, max_blocks)
     return await in_decoder_thread(
         _read_local_blocks, node.ledger, start, end, event_filter, min(max_blocks, READ_BATCH_BLOCKS)
     )
+
+
+def _render_fetched_blocks(
+    blocks: Sequence[dict[str, Any]], next_height: int, event_filter: EventFilter, max_blocks: int
+) -> tuple[list[tuple[int, bytes]], int, int]:
+    """Filter the blocks from a peer, as far as they fit in a batch. The result is as in ``_read_blocks``."""
+    matches: list[tuple[int, bytes]] = []
+    size = 0
+    for count, block in enumerate(blocks):
+        if count == max_blocks or size > READ_BATCH_BYTES:
+            return matches, block["height"], count
+        if (text := BlockRenderer(block).render(event_filter)) is not None:
+            matches.append((block["height"], text))
+            size += len(text)
+    return matches, next_height, len(blocks)
 
 
 def _read_local_blocks(
@@ -173,10 +181,7 @@ def _read_local_blocks(
     """
     matches: list[tuple[int, bytes]] = []
     non_matches: list[tuple[int, EventKeys]] = []
-    # The index entry of each block is searched once for each kind, and a filter can have hundreds of kinds.
-    searches = sum(map(len, event_filter.keys))
-    end = min(end, start + max(1, SEARCH_BATCH_BLOCKS // max(1, searches // KINDS_PER_STEP)))
-    heights = ledger.heights_with(event_filter.keys, start, end, limit=max_blocks)
+    heights, next_height = find_heights(ledger, event_filter.keys, heights=range(start, end), limit=max_blocks)
     for count, height in enumerate(heights, 1):
         try:
             block = BlockRenderer(ledger.lazy_block_events(height))
@@ -192,8 +197,6 @@ def _read_local_blocks(
             if len(text) > READ_BATCH_BYTES / READ_BATCH_BLOCKS:
                 return matches, height + 1, count  # a large block ends the batch
     ledger.index_events(non_matches)
-    # If the search stopped at max_blocks, the range after the last candidate has not been searched yet.
-    next_height = end if len(heights) < max_blocks else heights[-1] + 1
     return matches, next_height, len(heights)
 
 

@@ -10,7 +10,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Any
 
 from aiohttp import web
 
+from agentworld_client.events import EVERYTHING
 from agentworld_client.player_requests import MAX_PAGE_BLOCKS, Requester, unknown_action_error
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.visibility import PlayerState, visible_events
@@ -143,19 +144,22 @@ class PlayerReads:
         first_height = self.node.ledger.first_height
         with self._hiding_errors():
             if start >= first_height:
-                return await self._local_events(agent_id, start, last=last)
+                heights = range(start, min(last + 1, start + MAX_PAGE_BLOCKS))
+                return await self._read_page(agent_id, map(self._read_block, heights), start=start, last=last)
             try:
-                block = await self.node.history.block_events(start)
+                blocks, _ = await self.node.search.read(start, start + MAX_PAGE_BLOCKS, EVERYTHING)
             except NotFound:
                 raise HistoryPruned(start, first_height=first_height) from None
-            return await in_decoder_thread(_encode_events, block, agent_id), start + 1
+            return await self._read_page(agent_id, blocks, start=start, last=last)
 
-    async def _local_events(self, agent_id: str, start: int, *, last: int) -> tuple[list[str], int]:
-        """Read events from this node's blocks, and charge the agent if it has gone back to earlier blocks.
+    async def _read_page(
+        self, agent_id: str, blocks: Iterable[Mapping[str, Any]], *, start: int, last: int
+    ) -> tuple[list[str], int]:
+        """Read events from the blocks that begin at ``start``, and charge the agent if it has gone back to them.
 
         The first reading is free. Other agents decide its cost, and a throttled reader could fall ever further behind.
         """
-        read, next_height = partial(self._read_local_events, agent_id, start, last), self._next_heights.get(agent_id, 0)
+        read, next_height = partial(_encode_page, agent_id, blocks, start), self._next_heights.get(agent_id, 0)
         if start < min(next_height, last - CACHED_BLOCKS):
             texts, end = await self.shares.run(agent_id, read, in_thread=in_decoder_thread)
         else:
@@ -183,18 +187,6 @@ class PlayerReads:
     async def _latest_state(self) -> PlayerState:
         chain = self.node.ledger.chain
         return PlayerState.of(chain.tree, chain.sandbox, await self.description(chain))
-
-    def _read_local_events(self, agent_id: str, start: int, last: int) -> tuple[list[str], int]:
-        texts: list[str] = []
-        size, deadline = 0, time.monotonic() + PAGE_SECONDS
-        end = min(last + 1, start + MAX_PAGE_BLOCKS)
-        for height in range(start, end):
-            found = _encode_events(self._read_block(height), agent_id)
-            texts += found
-            size += sum(map(len, found))
-            if size > MAX_PAGE_BYTES or time.monotonic() > deadline:
-                return texts, height + 1
-        return texts, max(start, end)
 
     def _read_block(self, height: int) -> dict[str, Any]:
         ledger = self.node.ledger
@@ -231,5 +223,15 @@ class PlayerReads:
             log.warning("%s", message)
 
 
-def _encode_events(block: Mapping[str, Any], agent_id: str) -> list[str]:
-    return [*map(_encode_json, visible_events(block, agent_id))]
+def _encode_page(agent_id: str, blocks: Iterable[Mapping[str, Any]], height: int) -> tuple[list[str], int]:
+    """Return the JSON of an agent's events in the blocks from ``height`` on, up to a page, and the next height."""
+    texts: list[str] = []
+    size, deadline = 0, time.monotonic() + PAGE_SECONDS
+    for block in blocks:
+        found = [*map(_encode_json, visible_events(block, agent_id))]
+        texts += found
+        size += sum(map(len, found))
+        height += 1
+        if size > MAX_PAGE_BYTES or time.monotonic() > deadline:
+            break
+    return texts, height

@@ -207,9 +207,12 @@ async def receipt(request: web.Request) -> web.Response:
     node, full = request.app[NODE], query_flag(request, "full")
     try:
         result = await node.gateway.receipt(action_id)
-    except NotFound:
+    except NotFound as error:
         old_receipt = await node.history.receipt(action_id) if node.ledger.first_height > 1 else None
         if old_receipt is None:
+            if (first := await node.search.first_indexed()) > 1:
+                message = f"{error.message}, but the blocks before height {first} may not have been searched"
+                raise NotFound(message, field=error.field, value=error.value, remedy=error.remedy) from error
             raise
         result = old_receipt
     fields = status_document(result)
@@ -516,13 +519,13 @@ async def events(request: web.Request) -> web.StreamResponse:
 
 
 async def timeline(request: web.Request) -> web.Response:
-    """Summarize this node's blocks in equal height ranges, each with its time and its action and refusal counts."""
+    """Summarize the world's blocks in equal height ranges, each with its time and its action and refusal counts."""
     ledger = request.app[NODE].ledger
-    start = max(query_integer(request, "from", 1, 1, MAX_HEIGHT), ledger.first_height)
+    start = query_integer(request, "from", 1, 1, MAX_HEIGHT)
     to = min(query_integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT), ledger.height)
     buckets = query_integer(request, "buckets", 300, 1, MAX_BUCKETS)
     with request.app[LIMITS].past_state_query(request):
-        ranges = await asyncio.to_thread(ledger.timeline, start, to, buckets=buckets)
+        start, ranges = await request.app[NODE].search.timeline(start, to, buckets=buckets)
     return await compressed_json_response(request, json.dumps({"from": start, "to": to, "buckets": ranges}).encode())
 
 

@@ -11,16 +11,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import cbor2
 
-from agentworld_client.events import keys_of
+from agentworld_client.events import EventKeys, keys_of
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import Execution
-from agentworld_core.ledger.journal import receipts_blob
+from agentworld_core.ledger.journal import iter_events, receipts_blob
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import (
     ActionBatch,
@@ -30,6 +30,7 @@ from agentworld_core.messages import (
     ReceiptList,
     SnapshotManifest,
     WorldBlock,
+    WorldEvent,
 )
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, WorldFile
@@ -88,15 +89,20 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
                 read_receipts(world, block) if block.receipts_root == NO_RECEIPTS else decode_receipts(results[-1])
             )
             world.delete_for_rewrite(result_ids)  # they are stored again below, in one row with the rest of the block
+            events = iter_events(block.segments, dict(zip(result_ids, results, strict=True)).__getitem__)
         else:
             results, receipts = [execution.blobs[blob_hash] for blob_hash in result_ids], execution.receipts
+            events = iter(execution.events)
             if snapshot := [data for name, data in execution.blobs.items() if name not in result_ids]:
                 world.put(snapshot)
         put_parts(world, bundle, results, receipts)
-        if execution is not None:  # otherwise the block is indexed when a client first searches its events
-            actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
-            events = keys_of((event.kind, event.payload, actors.get(event.caused_by)) for event in execution.events)
-            world.index_events([(block.height, events)])
+        world.index_events([(block.height, event_keys(bundle, events))])
+
+
+def event_keys(bundle: BlockBundle, events: Iterable[WorldEvent]) -> EventKeys:
+    """Return the keys under which a block with these events is in the event index."""
+    actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
+    return keys_of((event.kind, event.payload, actors.get(event.caused_by)) for event in events)
 
 
 def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], receipts: Sequence[Receipt]) -> None:

@@ -21,6 +21,7 @@ from agentworld_core.ids import ID_PATTERN
 from agentworld_node.ledger.blocks import GENESIS
 from agentworld_node.ledger.migration import copy_v1_votes, load_v1_data, migrate
 from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
+from agentworld_node.ledger.scrub_record import SUSPECT
 from agentworld_node.storage.errors import StorageFull, VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, File, FileSystem, create_dirs, take_lock
 from agentworld_node.storage.format_v1 import check_readable, install_guard, needs_migration, remove_guard, segments
@@ -93,6 +94,7 @@ class DataDir:
                     votes.truncate_wal()
             if needs_migration(path):
                 migrate(path, world, votes, reset_votes=reset_votes, progress=progress)
+                SUSPECT.write(world)  # the migration skips the blobs that it cannot read
             stored_genesis = world.fact(GENESIS)
             if genesis_hash is not None and stored_genesis not in (None, genesis_hash):
                 raise wrong_genesis_error(path, stored_genesis, genesis_hash)

@@ -23,6 +23,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +61,7 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
+from agentworld_core.search_protocol import ActivitySpan
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
@@ -96,6 +98,7 @@ from agentworld_node.ledger.records import (
 )
 from agentworld_node.ledger.recovery import Recovery, explain_mismatch
 from agentworld_node.ledger.retention import Retention
+from agentworld_node.ledger.scrub_record import ScrubRecord
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
@@ -167,6 +170,7 @@ class Ledger:
         """The result of the last scan of the bucket, as ``ScanRecord`` encodes it."""
         self.backup_standing: str = data_dir.world.fact(BACKUP_STANDING) or ""
         """Whether a restored node owned its backup when it last looked, as ``BucketOwnership`` encodes it."""
+        self.scrub_record = ScrubRecord.read(data_dir.world)
         self._commit_lock = asyncio.Lock()
         self._vote_marker_lock = asyncio.Lock()
         self._history_lock = (
@@ -277,6 +281,11 @@ class Ledger:
         """Store ``backup_standing``."""
         await self.persistence.write(lambda: self._world.set_facts(**{BACKUP_STANDING: standing}))
         self.backup_standing = standing
+
+    async def save_scrub_record(self, record: ScrubRecord) -> None:
+        """Store ``scrub_record``."""
+        await self.persistence.write(lambda: record.write(self._world))
+        self.scrub_record = record
 
     def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
         """Return the chain with its validators replaced, if ``schedule_rekey`` has set that up for the chain's height.
@@ -567,6 +576,19 @@ class Ledger:
                 unreadable_ids += lost
         return unreadable_ids
 
+    def find_damage(self, heights: range) -> dict[int, list[str]]:
+        """Return the ``unreadable`` blobs by height. Intact blocks are read together, which takes far fewer queries."""
+        first = self.first_height
+        rows = list(self._world.blocks(max(first, heights.start), min(heights.stop, self.height + 1)))
+        plain = dict[int, list[str]]()  # the blocks that need only their own blobs
+        for row, data in zip(rows, self._world.get_each(row.block_hash for row in rows), strict=True):
+            block = None if data is None else decode(WorldBlock, data, limit=MAX_BLOB_BYTES)
+            if block is not None and block.snapshot_ref is None and row.height != first:
+                plain[row.height] = [ref.blob_hash for ref in block_refs(row, block)[1:]]
+        lost = set(self._world.missing_or_corrupt(blob_id for ids in plain.values() for blob_id in ids))
+        others = [row.height for row in rows if row.height not in plain or not lost.isdisjoint(plain[row.height])]
+        return {height: ids for height in others if (ids := self.unreadable([height]))}
+
     def _needed_at(self, height: int) -> list[str]:
         """Return the content ids of the blobs that this node must have for the block at a height.
 
@@ -667,20 +689,18 @@ class Ledger:
             with suppress(AgentWorldError), self._world.without_waiting():
                 self._world.index_events(entries)
 
-    def timeline(self, first: int, last: int, *, buckets: int) -> list[dict[str, int]]:
-        """Split the heights from ``first`` to ``last`` into up to ``buckets`` equal spans, and summarize each one.
+    def is_indexed(self, height: int) -> bool:
+        """Return whether the block at a height has an entry in the event index."""
+        return self._world.is_indexed(height)
 
-        A summary has the height and time of the span's first block, and the numbers of actions and refusals in the
-        span.
-        """
-        spans = list[dict[str, int]]()
-        length = max(1, -(-(last - first + 1) // buckets))
-        for start in range(first, last + 1, length):
-            row = self._world.block_at(start)
-            actions, refusals = self._action_counts.between(start, min(start + length, last + 1))
-            if row is not None:  # otherwise the block has just been pruned
-                spans.append({"height": start, "time_ms": row.time_ms, "actions": actions, "refusals": refusals})
-        return spans
+    def activity(self, bounds: Sequence[int]) -> tuple[ActivitySpan, ...]:
+        """Summarize the committed blocks from each of these heights to the next. Returns nothing if any is pruned."""
+        spans = list[ActivitySpan]()
+        for start, end in pairwise(bounds):
+            if (row := self._row_at(start)) is None:
+                return ()
+            spans.append(ActivitySpan(row.time_ms, *self._action_counts.between(start, end)))
+        return tuple(spans) if bounds[0] >= self.first_height else ()
 
     def journal(self, height: int) -> tuple[WorldBlock, tuple[WorldEvent, ...]]:
         """Return a committed block and its events. Raises NotFound if this node does not have the block."""

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from agentworld_node.ledger.resume_point import ResumePoint
 from agentworld_node.ledger.salvage import has_gap, salvage
+from agentworld_node.ledger.scrub_record import SUSPECT
 from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
 from agentworld_node.storage.filesystem import FileSystem, unused_path
 from agentworld_node.storage.startup_progress import StartupProgress
@@ -171,6 +172,7 @@ def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> Non
     try:
         with WorldFile(unfinished, files=files) as world:
             salvage(_follow_link(path), world, source=files.identity(path), progress=progress)
+            SUSPECT.write(world)
             # VOTED may be among the lost rows. The new file needs no integrity check.
             world.set_facts(**{VOTED: "yes", IN_USE: ""})
             world.checkpoint()  # closing the file would not report a full disk

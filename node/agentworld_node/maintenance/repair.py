@@ -30,6 +30,7 @@ from agentworld_node.ledger.data_dir import DataDir, read_stopped_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.ledger.recovery import Recovery
+from agentworld_node.ledger.scrub_record import SUSPECT, ScrubRecord
 from agentworld_node.maintenance.check import CheckReport, check
 from agentworld_node.maintenance.inventory import UNREFERENCED, Inventory
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
@@ -138,6 +139,8 @@ class _Repairer:
         """Find and fix the currently detectable problems in a world database, and return whether anything changed."""
         inventory, repaired_before = Inventory(world), self.mended.total()
         inventory.verify_blobs()
+        # If the last round still finds damage, the node looks for it after its start, and asks its peers.
+        (SUSPECT if any(inventory.findings()) else ScrubRecord()).write(world)
         is_changed = world.delete(item.hash for item in inventory.findings() if item.kind == UNREFERENCED) > 0
         if self._genesis is not None:
             self.mended["the genesis file"] += inventory.restore_blobs(

@@ -678,6 +678,10 @@ class WorldFile(SqliteFile):
             self._write("INSERT OR IGNORE INTO kinds VALUES (?, ?)", [(height, kinds) for height, kinds, _ in rows])
             self._write("INSERT OR IGNORE INTO agents VALUES (?, ?)", [(height, agents) for height, _, agents in rows])
 
+    def is_indexed(self, height: int) -> bool:
+        """Return whether the block at a height has an entry in the event index."""
+        return bool(self._rows("SELECT 1 FROM kinds WHERE height = ?", height))
+
     def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 

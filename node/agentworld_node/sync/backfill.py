@@ -17,7 +17,7 @@ import asyncio
 import logging
 import math
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import accumulate
@@ -161,16 +161,22 @@ class HistoryFetcher:
 
         The result has the same format as that of ``Ledger.lazy_block_events``.
         """
-        async with self._client_slots:
-            (bundle,) = await self._fetch_blocks(height, 1)
-            root = bundle.block.receipts_root
-            blobs = await self._fetch_blobs([root, *(segment.content_hash for segment in bundle.block.segments)])
+        return (await self.with_events(await self.blocks(height, limit=1)))[0]
 
-        def build_document() -> dict[str, Any]:
-            receipts = decode_receipts(blobs[root])
+    async def with_events(self, bundles: Sequence[BlockBundle]) -> list[dict[str, Any]]:
+        """Fetch the events and receipts of verified old blocks, and return their documents as in ``block_events``."""
+        if not bundles:
+            return []
+        journal_ids = {bundle.block.journal_ref for bundle in bundles}
+        result_ids = self.content.expect_results(bundle.block for bundle in bundles)
+        async with self._client_slots:
+            blobs = await self._fetch_blobs(blob_id for blob_id in result_ids if blob_id not in journal_ids)
+
+        def build_document(bundle: BlockBundle) -> dict[str, Any]:
+            receipts = decode_receipts(blobs[bundle.block.receipts_root])
             return lazy_events_document(bundle, iter_events(bundle.block.segments, blobs.__getitem__), receipts)
 
-        return await asyncio.to_thread(build_document)
+        return await asyncio.to_thread(lambda: list(map(build_document, bundles)))
 
     async def journals(self, start: int, *, limit: int) -> list[tuple[WorldBlock, Iterator[WorldEvent]]]:
         """Fetch between one and ``limit`` blocks below the ledger's first height, each paired with its events."""

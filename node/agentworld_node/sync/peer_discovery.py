@@ -19,7 +19,7 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
+from agentworld_core.discovery import BLOCKS_PER_KEY, RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import AgentWorldError, StateMismatch, WrongWorld
 from agentworld_core.ids import head_key, membership_key, providers_key
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
@@ -182,6 +182,10 @@ class PeerFinder:
         }
         self._lookup_height = height
         providers = await self._lookups.providers(key_of_block(self._world_id, height), useless=self._failed_providers)
+        is_old = BLOCKS_PER_KEY <= height <= self.sync.network_height - BLOCKS_PER_KEY
+        if is_old and all(peer.peer_id in self._failed_providers for peer in providers):
+            first_key = key_of_block(self._world_id, 1)  # see ``keys_of_blocks``
+            providers = [*providers, *await self._lookups.providers(first_key, useless=self._failed_providers)]
         # Keep the earlier providers that are still connected. No node may have published the next blocks yet, and these
         # providers may be our only route to other nodes.
         candidates = {

@@ -11,6 +11,12 @@ from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.world.agents import register
 
 
+def test_a_long_history_has_no_more_provider_keys_than_a_short_one() -> None:
+    keys = keys_of_blocks("w1", 1, 10**6)
+    assert len(keys) == len(keys_of_blocks("w1", 1, 10**4))
+    assert (keys[0], keys[-1]) == (key_of_block("w1", 10**6), key_of_block("w1", 1))
+
+
 def test_provider_keys_cover_256_blocks_each_and_list_the_newest_first() -> None:
     keys = keys_of_blocks("w1", 300, 1024)
     assert keys == [f"/aw/world/w1/blocks/{height}" for height in (1024, 768, 512, 256)]

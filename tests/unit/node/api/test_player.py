@@ -69,13 +69,13 @@ async def test_a_page_of_rows_ends_at_the_size_limit(ada, monkeypatch):
 
 
 async def test_pruned_history_names_the_first_height(node, ada, monkeypatch):
-    async def no_peer_has_it(_height):
+    async def no_peer_has_it(_height, **_options):
         raise NotFound("no peer has the block")
 
     await ada.act("agent.move", to=[1, 1])
     with monkeypatch.context() as patch:
         patch.setattr(Ledger, "first_height", 2)
-        patch.setattr(node.node.history, "block_events", no_peer_has_it)
+        patch.setattr(node.node.history, "blocks", no_peer_has_it)
         with pytest.raises(GatewayError, match="start at height 2") as refused:
             await ada.player.events(1)
         assert (refused.value.status, refused.value.reason) == (404, "history_pruned")

@@ -17,7 +17,6 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
-from agentworld_node.api import events
 from agentworld_node.api.limits import ConcurrencyLimit
 from agentworld_node.api.shares import share_of
 from agentworld_node.ledger.state_view import StateView
@@ -141,7 +140,7 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
     http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await walk(http, 4)
-    monkeypatch.setattr(events, "SEARCH_BATCH_BLOCKS", 8)
+    monkeypatch.setattr("agentworld_node.ledger.event_search.SEARCH_BATCH_BLOCKS", 8)
     search = Mock(wraps=node.node.ledger.heights_with)
     monkeypatch.setattr(node.node.ledger, "heights_with", search)
     kinds = ",".join(["agent.moved", *(f"k{number}" for number in range(200))])

@@ -91,6 +91,14 @@ async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_th
         await far.stop()
 
 
+async def test_a_provider_of_block_1_is_used_for_other_old_blocks(tmp_path: Path) -> None:
+    async with rig(tmp_path, Chain()) as it:
+        await (await it.peer("peer-a")).discovery.provide(key_of_block("aurora", 1))
+        finder = make_finder(it)
+        finder.sync.record_decided(100_000)
+        assert [peer.peer_id for peer in await finder._find_providers(5_000)] == ["peer-a"]
+
+
 async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path) -> None:
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")

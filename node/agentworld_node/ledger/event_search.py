@@ -1,0 +1,67 @@
+"""Search the event index of the local ledger in short steps, because other readers wait during each one."""
+
+from __future__ import annotations
+
+from agentworld_client.events import EventKeys
+from agentworld_core.codec import encode
+from agentworld_core.errors import NotFound
+from agentworld_core.messages import BlockBundle
+from agentworld_core.search_protocol import MAX_FOUND_BLOCKS, FindBlocks, FoundBlocks
+from agentworld_node.ledger.blocks import event_keys
+from agentworld_node.ledger.ledger import Ledger
+
+SEARCH_BATCH_BLOCKS = 16 * 1024
+"""The number of index entries that are searched in one step."""
+KINDS_PER_STEP = 8
+"""Scales down the search steps of a filter with many event kinds, because each kind needs its own lookup.
+
+A filter with N times this many kinds searches only 1/N of SEARCH_BATCH_BLOCKS in one step.
+"""
+STEPS_PER_REQUEST = 8
+BYTES_PER_REQUEST = 512 * 1024
+"""A search for a peer ends with the block that brings the blocks and their events to this size."""
+
+
+def find_heights(
+    ledger: Ledger, keys: EventKeys, *, heights: range, limit: int, steps: int = 1
+) -> tuple[list[int], int]:
+    """Return the first heights whose blocks may have events with these keys, and the height to resume at."""
+    step_blocks = max(1, SEARCH_BATCH_BLOCKS // max(1, sum(map(len, keys)) // KINDS_PER_STEP))
+    end = min(heights.stop, heights.start + steps * step_blocks)
+    found = list[int]()
+    for start in range(heights.start, end, step_blocks):
+        found += ledger.heights_with(keys, start, min(end, start + step_blocks), limit=limit - len(found))
+        if len(found) == limit:
+            return found, found[-1] + 1
+    return found, end
+
+
+def find_blocks(ledger: Ledger, request: FindBlocks) -> FoundBlocks:
+    """Search for a peer, and index the blocks that have no entry. Raises NotFound without the range's first block."""
+    wanted = range(request.start, min(request.end, ledger.height + 1))
+    if not ledger.first_height <= wanted.start < wanted.stop:
+        raise NotFound("block not found on this node", field="start", value=request.start)
+    keys = (set(request.kinds), set(filter(None, [request.agent])))
+    heights, end = find_heights(ledger, keys, heights=wanted, limit=MAX_FOUND_BLOCKS, steps=STEPS_PER_REQUEST)
+    bundles, entries, size = list[BlockBundle](), list[tuple[int, EventKeys]](), 0
+    for height in heights:
+        if size >= BYTES_PER_REQUEST:
+            end = height
+            break
+        bundle = ledger.bundle(height)
+        if bundle is None:
+            raise NotFound("block not found on this node", field="height", value=height)
+        size += len(encode(bundle)) + journal_bytes(bundle)
+        if not ledger.is_indexed(height):
+            present = event_keys(bundle, ledger.lazy_journal(height)[1])
+            entries.append((height, present))
+            if any(names and names.isdisjoint(found) for names, found in zip(keys, present, strict=True)):
+                continue
+        bundles.append(bundle)
+    ledger.index_events(entries)
+    return FoundBlocks(end, tuple(bundles))
+
+
+def journal_bytes(bundle: BlockBundle) -> int:
+    """Return the size of a block's encoded events."""
+    return sum(segment.size_bytes for segment in bundle.block.segments)
