@@ -122,17 +122,10 @@ class SnapshotUploader:
                         listed.append(height)
 
     def _local_heights(self, heights: range) -> list[int]:
-        # The ledger records its newest snapshots a moment after their blocks, so they are candidates in any case.
-        recorded = self.ledger.snapshot_before(self.ledger.height)
-        found, height = list[int](), heights[-1]
-        while True:
-            height -= height % self._interval
-            if height <= recorded:
-                height = self.ledger.snapshot_before(height)
-            if height < max(heights.start, self.ledger.first_height):
-                return found[::-1]
+        found, height = list[int](), heights.stop
+        while (height := self.ledger.snapshot_before(height - 1)) in heights:
             found.append(height)
-            height -= 1
+        return found[::-1]
 
     async def upload(self, height: int, *, base: int | None = None) -> bool:
         """Upload a snapshot, and return whether that was done. With the previous one as ``base``, it must be due."""

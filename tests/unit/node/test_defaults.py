@@ -57,8 +57,8 @@ class Bucket:
     async def put_async(self, name: str, data: bytes, **options: Any) -> None:
         (await self._request()).put(name, data, **options)
 
-    async def list(self, folder: str) -> AsyncIterator[Any]:
-        yield (await self._request()).list(folder).collect()
+    async def list(self, folder: str, **options: Any) -> AsyncIterator[Any]:
+        yield (await self._request()).list(folder, **options).collect()
 
     async def list_with_delimiter_async(self, parent: str | None) -> Any:
         return (await self._request()).list_with_delimiter(parent)
