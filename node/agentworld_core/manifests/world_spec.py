@@ -333,7 +333,7 @@ class StorageSpec:
     ] = None
     #: Number of blocks between two snapshots. A snapshot is a copy of the whole state.
     snapshot_interval: Annotated[int | None, integer(1, 1_000_000), GenesisParameter("snapshot_interval")] = None
-    retain_snapshots: Annotated[int, integer(1, 1_000)] = 10  #: Number of snapshots that each node retains.
+    retain_snapshots: Annotated[int, integer(1, 1_000)] = 10  #: Number of recent snapshots that each node retains.
     #: Size limit of a node's database file, in bytes. A node that reaches it stops accepting new actions. If omitted,
     #: there is no limit.
     max_blob_bytes: Annotated[int, integer(2**20, 2**53 - 1)] = 0

@@ -13,13 +13,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.own_files import delete_own
 from agentworld_node.storage.errors import StorageFull, typed_errors
 from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.votes_file import VotesFile
 from agentworld_node.storage.world_file import WorldFile
 
-SPARE_FILE, STATES = "spare-space", "states"
+SPARE_FILE = "spare-space"
 MAX_RESERVE_BYTES = 128 * 1024 * 1024
 STARTUP_BYTES = 1024 * 1024
 """The free space that a node needs to open its databases."""
@@ -126,8 +125,6 @@ def is_exhausted(data_dir: Path, files: FileSystem) -> bool:
 
 
 def delete_expendable_files(data_dir: Path) -> None:
-    """Delete the spare file and the cache of past states. The node creates both again once it has space."""
+    """Delete the spare file. The node creates it again once it has space."""
     with typed_errors("freeing disk space", data_dir):
         (data_dir / SPARE_FILE).unlink(missing_ok=True)
-        if (data_dir / STATES).exists():
-            delete_own(data_dir / STATES, "[0-9]+|new")

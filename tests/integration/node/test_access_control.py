@@ -38,7 +38,7 @@ AUDIENCES = {
     "everyone": r"GET (/|/page/\{name\}|/openapi\.json)",
     "agents": r"GET /v1/player/(world|agent|view|rows|events|actions/\{action_id\})",
     "readers": r"GET /v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis|head"
-    r"|revocations|state|status|time|timeline|writer)(/\{\w+\})?",
+    r"|revocations|snapshot|state|status|time|timeline|writer)(/\{\w+\})?",
     "submitters": r"POST /v1/actions|GET /v1/socket",
     "monitors": r"GET /(livez|readyz|metrics)",
     "control plane": r"GET /v1/(audit|dead-letters|drafts|peers|providers/\{hash\})|POST /v1/drafts|POST /control/.*",

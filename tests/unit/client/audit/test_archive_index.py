@@ -70,7 +70,7 @@ def change_index(archive: Path, script: str) -> None:
 async def test_reads_of_an_archive_do_not_grow_with_its_age(chain: Chain, archive: Path, tmp_path: Path) -> None:
     old = (await exported(chain, tmp_path / "old.tar")).file
     expected = await count_archive_reads(archive, chain, 8)
-    assert [await count_archive_reads(old, chain, height) for height in (8, 23, OLD)] == [expected] * 3
+    assert [await count_archive_reads(old, chain, height) for height in (8, 23, OLD - 3)] == [expected] * 3
     index_path(old).unlink()
     assert await count_archive_reads(old, chain, 23) > 5 * expected
 
@@ -95,10 +95,10 @@ async def test_snapshots_of_a_large_state_are_thinned_out(tmp_path: Path) -> Non
     chain = Chain()
     chain.commit(register("ada"))
     for nonce in range(1, 24):
-        payload = {"object_id": f"o{nonce}", "data": "x" * (12_000 if nonce < 6 else 1)}
+        payload = {"object_id": f"o{nonce}", "data": "x" * (1_000 if nonce < 6 else 1)}
         chain.commit(action("ada", "object.create", payload, nonce))
     with ArchiveSource((await exported(chain, tmp_path / "world.tar")).file) as source:
-        assert 0 < source.snapshot_before(15) < 15
+        assert 1 < len({source.snapshot_before(height) for height in range(3, 24, 3)}) < 7
         for height in range(1, 25):
             await check_action(source, chain, height)
 
@@ -114,7 +114,7 @@ async def test_snapshots_of_a_large_state_are_thinned_out(tmp_path: Path) -> Non
         "UPDATE actions SET height = 2",
         "UPDATE actions SET height = 99",
         "UPDATE actions SET height = 'text'",
-        "INSERT INTO snapshots VALUES (7)",
+        "UPDATE snapshots SET height = 5 WHERE height = 6",
         "UPDATE blobs SET data = x'00'",
         "DROP TABLE blobs",
         (
@@ -130,6 +130,21 @@ async def test_wrong_index_is_ignored_with_a_warning(
     with ArchiveSource(archive) as source:
         await check_action(source, chain, 8)
     assert caplog.text.count(f"ignoring {index_path(archive)}") == 1
+
+
+async def test_verification_starts_at_the_nearest_intact_snapshot_of_the_index(chain: Chain, archive: Path) -> None:
+    assert (await checked(archive, start=8)).from_height == 7
+    with closing(sqlite3.connect(index_path(archive), isolation_level=None)) as database:
+        database.execute("UPDATE blobs SET data = x'00' WHERE hash = ?", [chain.bundles[5].block.snapshot_ref])
+    assert (await checked(archive, start=8)).from_height == 4
+
+
+async def test_index_hides_no_damage_of_the_last_snapshot(chain: Chain, archive: Path) -> None:
+    with archive.open("r+b") as file:
+        file.seek(read(archive).rindex(chain.blobs[chain.bundles[8].block.snapshot_ref or ""]))
+        file.write(b"x")
+    with pytest.raises(VerificationFailed):
+        await checked(archive, start=10, up_to=10)
 
 
 async def test_action_that_the_index_lacks_is_reported_with_the_index(archive: Path) -> None:

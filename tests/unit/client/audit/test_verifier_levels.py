@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.audit.checkpoint import snapshot_heights
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_core.errors import InvalidField
@@ -49,10 +50,16 @@ async def test_verification_starts_at_the_last_snapshot_before_the_start_height(
     assert report.fetched_blocks == HEIGHT - first + 1
 
 
-async def test_verification_starts_at_the_genesis_if_the_snapshot_is_missing(chain: Chain) -> None:
+async def test_verification_starts_earlier_if_the_snapshot_is_missing(chain: Chain) -> None:
     source = ChainSource(chain)
     del source.blobs[chain.bundles[5].block.snapshot_ref or ""]
+    assert (await verify(source, start=8)).from_height == 4
+    del source.blobs[chain.bundles[2].block.snapshot_ref or ""]
     assert (await verify(source, start=8)).from_height == 1
+
+
+async def test_search_in_a_source_without_snapshots_takes_few_steps() -> None:
+    assert len([height async for height in snapshot_heights(object(), 30_000_000, interval=256)]) < 25
 
 
 async def test_corrupt_snapshot_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
-import shutil
 import weakref
-from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -85,39 +83,6 @@ class TestPastStates:
         assert (status, body["error"]["retryable"]) == (503, True)
         assert body["error"]["message"] == text_snapshot
         assert (await http.get("/v1/state/agent/ada?height=5"))[1]["value"]["position"] == [5, 0]
-
-    @pytest.mark.parametrize("damaged", [False, True])
-    async def test_old_state_is_rebuilt_from_a_state_file_after_its_snapshot_is_pruned(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, damaged: bool
-    ) -> None:
-        (first,) = await alone.start("v0", retain_snapshots=1)
-        await grow(alone, "v0", 13)  # with snapshots at 3, 6, 9 and 12
-        folder = Path(first.node.config.data_folder) / "states"
-        await eventually(lambda: len([*folder.glob("*")]) == 4, what="the files")
-        await alone.stop()
-        if damaged:
-            (folder / "6").write_bytes(b"damaged")
-        (again,) = await alone.start("v0", retain_snapshots=1)
-        monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", 5 if damaged else 2)
-        async with aiohttp.ClientSession() as session:
-            status, body = await Http(session, again.url).get("/v1/state?height=8")
-        block = again.node.ledger.block(8)
-        assert block is not None
-        assert (status, body["state_root"]) == (200, block.state_root)
-
-    @pytest.mark.slow
-    @pytest.mark.parametrize("blocks", [2, past_states.BLOCKS_PER_REQUEST])
-    async def test_node_recreates_missing_state_files(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, blocks: int
-    ) -> None:
-        monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", blocks)  # 2 is less than the snapshot interval
-        (first,) = await alone.start("v0", retain_snapshots=1)
-        await grow(alone, "v0", 13)
-        folder = Path(first.node.config.data_folder) / "states"
-        await alone.stop()
-        shutil.rmtree(folder)
-        await alone.start("v0", retain_snapshots=1)
-        await eventually(lambda: {file.name for file in folder.glob("[0-9]*")} >= {"3", "6", "9", "12"}, what="files")
 
     async def test_future_or_negative_height_is_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
         await walk(http, 1)

@@ -8,6 +8,7 @@ import json
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import obstore
@@ -48,6 +49,7 @@ from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.storage.damage import lose_blob
+from tests.unit.node.sync.test_old_snapshots import starts
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
@@ -203,6 +205,23 @@ async def pruned(unpruned: PruningWorld) -> PruningWorld:
     unpruned.configure()
     await unpruned.pruned_through(8)
     return unpruned
+
+
+@pytest.mark.slow
+async def test_past_states_start_from_the_snapshots_in_the_bucket(
+    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
+    write_key(tmp_path)
+    world = PruningWorld(alone, store)
+    world.configure()
+    await world.start("v0")
+    await world.grow(13)
+    await world.pruned_through(8)
+    gateway = await world.start("g0", roles=("gateway",))
+    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    for running in (world.validator, gateway):
+        assert await starts(running, 2, 5, 8, 11) == [0, 3, 6, 9]
 
 
 async def test_nothing_is_pruned_unless_pruning_is_enabled(unpruned: PruningWorld) -> None:
@@ -451,6 +470,25 @@ async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWo
     await eventually(lambda: ledger.first_height == 1, what="all blocks on disk")
     assert ledger.receipt(pruned.registration.action_id) is not None
     assert not ledger.unreadable(range(1, 11))
+
+
+@pytest.mark.slow
+async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
+    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, asked = unpruned.validator.node, dict[range, int]()
+
+    async def upload_due(heights: range) -> None:
+        asked.setdefault(heights, node.ledger.first_height)
+
+    monkeypatch.setattr(pruning, "SnapshotUploader", lambda **_: SimpleNamespace(upload_due=upload_due))
+    with monkeypatch.context() as patch:
+        patch.setattr(type(node.ledger.kept), "is_building", True)
+        unpruned.configure(prune=True)
+        await eventually(lambda: node.pruner.is_intact, what="the first check")
+        assert node.pruner._next_page() is None
+    await eventually(lambda: node.ledger.first_height == 9, what="two pruned pages")
+    assert asked == {range(1, 5): 1, range(5, 9): 5}
 
 
 @pytest.mark.slow

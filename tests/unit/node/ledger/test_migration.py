@@ -100,7 +100,7 @@ async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
         assert await ledger.apply(chain.bundles[0])
     with contextlib.closing(read_world(folder)) as world:
         assert world.snapshots() == snapshots
-    assert {path.name for path in folder.iterdir()} <= {"log", "states", "votes.sqlite", "world.sqlite"}
+    assert {path.name for path in folder.iterdir()} <= {"log", "votes.sqlite", "world.sqlite"}
 
 
 @pytest.mark.slow
