@@ -27,6 +27,7 @@ from agentworld_core.errors import InvalidField, Unsupported
 JOURNAL = "answers.log"  # a file that ends in .jsonl would be taken for an agent's transcript
 ARCHIVE = "world.tar"
 _FORMAT = 1
+_UNRECORDED_PROTOCOL_VERSION = 6  # the journals of 0.4.0 do not name their version
 
 
 class Answer(NamedTuple):
@@ -67,7 +68,8 @@ class Record:
             case {"start": {"format": int(version)}} if version > _FORMAT:
                 raise Unsupported("was written by a later release", field=str(self.path), remedy="upgrade agent-world")
             case {"start": {"setup": dict(setup), "options": dict(options), "first_round": int(first_round)}}:
-                self.setup, self.options, self.first_round = setup, options, first_round
+                self.setup = {"protocol_version": _UNRECORDED_PROTOCOL_VERSION, **setup}
+                self.options, self.first_round = options, first_round
             case {"answer": dict(fields)} if self.setup:
                 answer = Answer(**fields)
                 self.answers[answer.round, answer.agent] = answer

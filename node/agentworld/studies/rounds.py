@@ -6,6 +6,7 @@ world and the transcripts do not depend on the order in which the answers arrive
 
 from __future__ import annotations
 
+import contextvars
 import random
 from pathlib import Path
 from typing import NamedTuple
@@ -15,7 +16,7 @@ from agentworld.studies.design import Design, create_world
 from agentworld.studies.journal import Answer
 from agentworld.studies.prompts import Turn, build_instructions, build_messages, build_response_format
 from agentworld.studies.responses import read_response
-from agentworld.world import World
+from agentworld.world import PROTOCOL_VERSION, World
 from agentworld_client.mcp.server import WorldServer, serving
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
@@ -31,7 +32,11 @@ class Played(NamedTuple):
 
 async def play(design: Design, answers: RecordedAnswers, *, transcripts: Path) -> Played:
     """Play from round 1, and write the sealed transcripts to an empty directory."""
-    world = create_world(design)
+    # The answers belong to state roots, which depend on the protocol version.
+    version = answers.record.setup["protocol_version"] if answers.record.answers else PROTOCOL_VERSION.get()
+    context = contextvars.copy_context()
+    context.run(PROTOCOL_VERSION.set, version)
+    world = context.run(create_world, design)
     tools = [*(design.tools or ()), "-wait"]
     if not all(pattern.startswith("-") for pattern in tools):
         tools.append("look")
@@ -42,6 +47,7 @@ async def play(design: Design, answers: RecordedAnswers, *, transcripts: Path) -
         serving(agents, record=transcripts, tools=tools) as server,
     ):
         setup = {name: getattr(design, name) for name in ("seed", "agents", "tools", "take_turns", "round_ms")}
+        setup["protocol_version"] = version
         answers.begin(setup | {"genesis_hash": genesis_hash(await agents[0].client.genesis())})
         played = await _Game(design, answers, world=world, server=server).play()
     if answers.unused:

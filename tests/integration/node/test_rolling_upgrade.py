@@ -22,7 +22,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import with_keys
 from agentworld_core.messages import GenesisModule, genesis_module
 from agentworld_core.world.agent_keys import AGENT_REKEY, rekey_payload
-from agentworld_core.world.state import AGENT_KEYS, INSTRUMENTED_CODE
+from agentworld_core.world.state import AGENT_KEYS, MAX_PROTOCOL_VERSION
 from tests.archives import extract
 from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli
 from tests.integration.node.test_processes import all_blocks
@@ -99,7 +99,7 @@ async def upgrade_protocol(world: Cluster, version: int) -> None:
 
 
 async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> list[str]:
-    """Upgrade to versions 4, 5 and 6, replace a key while other agents act, and return all committed ids."""
+    """Upgrade to versions 4, 5 and the newest, replace a key while other agents act, and return the committed ids."""
     (changing, *others), done, new_signer = agents, asyncio.Event(), signer("new")
     payload = rekey_payload(WORLD, changing.actor_id, old_public_key=changing.signer.public_key, new_signer=new_signer)
     renewed = Agent(new_signer, world_id=WORLD, actor_id=changing.actor_id)
@@ -111,7 +111,7 @@ async def upgrade_protocol_under_load(world: Cluster, agents: list[Agent]) -> li
             await commit(client, change)
         await upgrade_protocol(world, AGENT_KEYS)
         receipts = await world.commit("g0", [change])
-        await upgrade_protocol(world, INSTRUMENTED_CODE)
+        await upgrade_protocol(world, MAX_PROTOCOL_VERSION)
         receipts += await world.commit("g0", [renewed.act("agent.move", {"to": [5, 5]})])
         assert [receipt["ok"] for receipt in receipts] == [True, True]
         done.set()

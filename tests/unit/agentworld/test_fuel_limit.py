@@ -126,9 +126,13 @@ def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tm
     assert not (tmp_path / "run.tar").exists()
 
 
-def test_a_unit_test_shows_the_fuel_and_can_have_the_limit_of_its_world(tmp_path: Path) -> None:
+def test_a_unit_test_shows_the_fuel_and_can_have_the_limit_of_its_world(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "crowd.py").write_text(CROWD)
-    rules = {kind: entries[0][1] for kind, entries in NativeScript(tmp_path / "crowd.py").script.actions.items()}
+    script = NativeScript(tmp_path / "crowd.py").script
+    monkeypatch.setattr("agentworld.script", script)
+    rules = {kind: entries[0][1] for kind, entries in script.actions.items()}
     with pytest.raises(AssertionError, match="pass it as fuel_limit"):
         call(rules["crowd.count"], {}, {"up_to": 50_000})
     assert 10**7 < (call(rules["crowd.count"], {}, {"up_to": 50_000}, fuel_limit=10**8).fuel_used or 0) < 10**8
