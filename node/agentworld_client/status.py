@@ -464,7 +464,7 @@ class NodeStatus:
     storage_seconds_left: int | None = _json_field(_number_or_none, "storage.seconds_left")
     """The time until the data directory is full at the recent rate, up to one year; None if unknown."""
     storage_checked: bool = _json_field(_flag, "storage.checked")
-    """Whether the node has checked all the data that it should have since it started, and found it intact."""
+    """Whether the node has checked its newest blocks since it started, and its scrub has left no damage."""
     storage_missing: int = _json_field(_number, "storage.missing")
     """The number of blocks and blobs that the node should have and is still fetching."""
     bucket_complete: bool = _json_field(_flag, "storage.bucket_complete")
