@@ -35,7 +35,16 @@ from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.network import instance_guard, lookup
 from agentworld_node.network.interface import PeerRefused, PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, snapshot_finder, state_sync
+from agentworld_node.sync import (
+    backfill,
+    blobs,
+    block_sync,
+    clocks,
+    genesis_check,
+    history_search,
+    snapshot_finder,
+    state_sync,
+)
 from agentworld_node.sync.evidence import SharedEvidence
 
 
@@ -47,6 +56,8 @@ def test_request_protocol_names_are_unchanged() -> None:
         blobs.GET_CONTENT,
         state_sync.GET_SNAPSHOT,
         backfill.GET_RECEIPT,
+        history_search.FIND_BLOCKS,
+        history_search.GET_ACTIVITY,
         snapshot_finder.FIND_SNAPSHOT,
         protocol(SharedRevocations.request),
         protocol(SharedRevocations.legacy_protocol.request),
@@ -73,6 +84,8 @@ def test_request_protocol_names_are_unchanged() -> None:
         "/aw/rr/1.0.0/get_content",
         "/aw/rr/1.0.0/get_snapshot",
         "/aw/rr/1.0.0/get_receipt",
+        "/aw/rr/1.0.0/find_blocks",
+        "/aw/rr/1.0.0/get_activity",
         "/aw/rr/1.0.0/find_snapshot",
         "/aw/rr/1.0.0/compare_revocations",
         "/aw/rr/1.0.0/get_revocations",

@@ -93,7 +93,7 @@ async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
         assert {action_id for action_id in actions if ledger.receipt(action_id).ok} == {
             action_id for action_id, height in receipts.items() if height >= first
         }
-        assert ledger.timeline(first, LAST, buckets=1)[0]["actions"] == len(actions)
+        assert ledger.activity([first, LAST + 1])[0].actions == len(actions)
         chain = Chain(genesis)
         chain.state = ledger.chain
         chain.commit(action("ada", "agent.move", {"to": [0, 0]}, LAST))
@@ -230,7 +230,7 @@ def test_results_lost_in_a_crash_are_recomputed_by_replay(copied: Callable[[str]
         assert (data.world.spans(), data.world.tip().actions) == ([(1, LAST)], 0)
     with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
         assert (ledger.height, ledger.unreadable(range(1, LAST + 1))) == (LAST, [])
-        assert ledger.timeline(LAST, LAST, buckets=1)[0]["actions"] == 1
+        assert ledger.activity([LAST, LAST + 1])[0].actions == 1
 
 
 @pytest.mark.parametrize(
