@@ -105,13 +105,14 @@ class PastStates:
         """Return the latest state at or below ``height`` that can be loaded without a replay."""
         cached_height = max((candidate for candidate in self._cache if candidate <= height), default=0)
         cached = self._cache.get(cached_height)
-        async with aclosing(
-            snapshot_heights(self.finder, height, interval=self._interval, above=cached_height)
-        ) as found:
-            async for snapshot_height in found:
+        heights = snapshot_heights(self.finder, height, interval=self._interval, above=cached_height)
+        async with aclosing(heights):
+            async for snapshot_height in heights:
                 if (state := await self._load_snapshot(snapshot_height)) is not None:
                     return state
-        return cached or await asyncio.to_thread(self._genesis_state)
+        if cached is not None:
+            return cached
+        return await asyncio.to_thread(self._genesis_state)
 
     def _genesis_state(self) -> StateView:
         tree = genesis_state(self.ledger.genesis)

@@ -183,9 +183,9 @@ async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
                 checked.append(name)
     assert sorted(checked) == [
         "after", "after", "after", "agent", "buckets", "force", "from", "from", "from", "from", "full", "height",
-        "height", "height", "kind", "limit", "limit", "limit", "limit", "limit", "prefix", "prefix", "proof", "restore",
-        "sequence", "sequence", "since", "table", "timeout_s", "timeout_s", "to", "to", "wait", "wait", "wait_s",
-        "wait_s",
+        "height", "height", "height", "kind", "limit", "limit", "limit", "limit", "limit", "prefix", "prefix", "proof",
+        "restore", "sequence", "sequence", "since", "table", "timeout_s", "timeout_s", "to", "to", "wait", "wait",
+        "wait_s", "wait_s",
     ]  # fmt: skip
 
 
