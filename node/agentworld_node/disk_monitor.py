@@ -34,6 +34,7 @@ class DiskMonitor:
     forecast: Forecast | None = None
     _periods: Sequence[Period] = ()
     _previous: Sample | None = None
+    _missing_snapshot: int | None = None
     _spare_file_due_at: float = -math.inf
 
     @property
@@ -74,8 +75,10 @@ class DiskMonitor:
         """Measure the node's size, and update the forecast."""
         ledger, persistence = self.ledger, self.ledger.persistence
         current = Sample(now, ledger.height, ledger.first_height, persistence.used_bytes, persistence.space.room())
+        was_missing, self._missing_snapshot = self._missing_snapshot, ledger.kept.next_to_build()
+        has_built_old_snapshots = was_missing not in (None, self._missing_snapshot)
         is_steady = self.is_in_sync()
-        if is_steady and self._previous is not None:
+        if is_steady and self._previous is not None and not has_built_old_snapshots:
             self._periods = add_period(self._periods, self._previous, current)
         self._previous = current if is_steady else None
         self.forecast = forecast(

@@ -20,6 +20,7 @@ from agentworld_node.storage.world_file import WorldFile
 
 SPARE_FILE = "spare-space"
 MAX_RESERVE_BYTES = 128 * 1024 * 1024
+MAX_SPARE_BYTES = 32 * 1024 * 1024
 STARTUP_BYTES = 1024 * 1024
 """The free space that a node needs to open its databases."""
 SHRINK_PAGES = 64
@@ -74,6 +75,9 @@ class DiskSpace:
         """
         if self._measure() is None:
             return
+        with self._world.raw_connection() as connection:
+            # Debian's SQLite overwrites deleted pages with zeros, which takes as much space in the WAL as it frees.
+            connection.execute("PRAGMA secure_delete=FAST")
         if is_exhausted:
             delete_expendable_files(self._world.data_dir)
         try:
@@ -92,13 +96,17 @@ class DiskSpace:
 
     def needs_spare_file(self) -> bool:
         """Return whether to create the spare file. Pruning a database that is smaller than the reserve cannot help."""
-        is_missing = self._size(self._spare) < self._margin
+        is_missing = 2 * self._size(self._spare) < self._spare_bytes
         return is_missing and self._size(self._database) >= self._base_reserve and not self._world.path.is_symlink()
 
     def create_spare_file(self) -> None:
         """Create or enlarge the spare file. Raises StorageFull or StorageFailed."""
         with typed_errors("reserving disk space", self._spare):
-            self._files.allocate(self._spare, self._margin)
+            self._files.allocate(self._spare, self._spare_bytes)
+
+    @property
+    def _spare_bytes(self) -> int:
+        return min(self._base_reserve // 2, MAX_SPARE_BYTES)
 
     @property
     def _margin(self) -> int:

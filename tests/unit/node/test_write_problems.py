@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sqlite3
 from pathlib import Path
 
@@ -84,3 +85,16 @@ async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNod
     node.node.ledger.set_size_limit(1)
     messages = [node.node.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
     assert [message for message in messages if "maxBlobBytes" not in message or "volume" in message] == []
+
+
+async def test_a_node_announces_that_it_will_be_full(node: RunningNode) -> None:
+    ledger, disk = node.node.ledger, node.node.disk
+    await eventually(lambda: node.node.not_ready() is None)
+    ledger.set_size_limit(ledger.persistence.used_bytes + 1_000_000)
+    now = asyncio.get_running_loop().time()
+    disk.sample(now)
+    await ledger.store_blobs([os.urandom(100_000)])
+    disk.sample(now + 3600)
+    assert 8 * 3600 < disk.seconds_left < 10 * 3600
+    assert f"agentworld_storage_remaining_seconds {disk.seconds_left}" in node.node.metrics.page()
+    assert all(word in alerts_of(node)["disk_filling"] for word in ("hours", "maxBlobBytes", "pruneToBucket"))

@@ -191,3 +191,14 @@ async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "StateNearlyFull")
     assert "agentworld proposal state-limit" in harness.message("World", "aurora", "Degraded")
+
+
+async def test_the_world_shows_the_shortest_forecast_and_ignores_its_drift() -> None:
+    harness, day = Harness(), 86_400
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    shown = []
+    for seconds in (70 * day + 5, 68 * day, 30 * day, None):
+        harness.nodes.seconds_left = seconds
+        await harness.settle()
+        shown.append(harness.world["storage"].get("secondsLeft"))
+    assert shown == [70 * day, 70 * day, 30 * day, None]
