@@ -14,6 +14,7 @@ import pytest
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.search_protocol import MAX_COUNTED_BLOCKS, FindBlocks, FoundBlocks, GetActivity
+from agentworld_node.api.player_reads import PlayerReads
 from agentworld_node.ledger import event_search
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync import history_search
@@ -59,6 +60,7 @@ async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
 
 
 async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, monkeypatch) -> None:
+    monkeypatch.setattr("agentworld_node.api.player_reads.PAGE_SECONDS", 3600)
     for path in QUERIES:
         requests = await pair.compare(path)
         assert requests["get_content"] <= 2
@@ -66,6 +68,9 @@ async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, 
     timelines = [f"/v1/timeline?{query}" for query in ("", "buckets=2", "from=3&to=8&buckets=4", "from=11", "from=99")]
     await pair.compare(*timelines)
     assert pair.gateway.ledger.is_indexed(10)  # a backfilled block
+    player = pair.validator.ledger.bundle(1).batch.actions[0].actor_id
+    page, height = await PlayerReads(pair.gateway, None, None).events(player, 1, last=13)
+    assert (page, height) == await PlayerReads(pair.validator, None, None).events(player, 1, last=9)
 
     monkeypatch.setattr(history_search, "MAX_COUNTED_BLOCKS", 2)
     monkeypatch.setattr(history_search, "BATCH_JOURNAL_BYTES", 1)
