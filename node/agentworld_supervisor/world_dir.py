@@ -543,7 +543,8 @@ class WorldDir:
         encrypted key backup, and the bucket and the new validator keys of a restore.
         """
         if self.is_original_bucket(settings.storage.object_store):
-            settings = dataclasses.replace(settings, storage=dataclasses.replace(settings.storage, object_store=None))
+            storage = dataclasses.replace(settings.storage, object_store=None, prune_to_bucket=False)
+            settings = dataclasses.replace(settings, storage=storage)
         lease, secrets_folder = str(self.folder / "reconcile.json"), str(self.secrets_folder)
         stored = self._settings()
         merged = dataclasses.replace(

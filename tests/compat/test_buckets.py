@@ -34,6 +34,27 @@ async def test_bucket_of_an_older_release_is_restored(recording: Path, tmp_path:
     assert head_of(json.loads(result.stdout)) == head_of(json.loads((tmp_path / "last.json").read_text()))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("recording", [RELEASE_4, RELEASE_5], ids=lambda directory: directory.name)
+async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording: Path, tmp_path: Path) -> None:
+    extract(recording / "bucket.tar.xz", tmp_path)
+    last, port = json.loads((tmp_path / "last.json").read_text()), free_port()
+    storage = {"snapshotInterval": 4, "objectStore": object_store(port)}
+    manifest = resource("World", "aurora", validators={"replicas": 1}, gateway={"replicas": 0}, storage=storage)
+    with serving(tmp_path, port):
+        async with LocalWorld(tmp_path, manifest, SECRET) as local:
+            words = ("-f", tmp_path / "manifests", "--identity", tmp_path / "identity.txt", "--data", local.data)
+            result = await run_cli("restore", "--from-snapshot", *map(str, words), "-o", "json")
+            assert result.returncode == 0, result.stderr
+            report = json.loads(result.stdout)
+            assert (head_of(report), report["from_height"]) == (head_of(last), last["height"] // 4 * 4)
+            await local.up()
+            await local.when(lambda state: not state.storage.bucket_needed_blocks, "the node has the history")
+            async with local.client() as client:
+                await client.submit(registrations(agents(1)), wait=True)
+                assert (await verify(client.url))["height"] > last["height"]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "recording",

@@ -24,6 +24,7 @@ from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
+from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.ports import free_port
 from agentworld_supervisor.status import WorldState
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
@@ -131,14 +132,15 @@ async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], re
     assert (content_id(encode(found.genesis)), found.height) == (report["genesis_hash"], 4)
     assert as_manifest(found.past) == {"from": store, "height": 4}
 
-    printed = await run_cli(*words, "--height", "4", "--manifests")
+    printed = await run_cli(*words, "--height", "4", "--manifests", "--from-snapshot")
     assert printed.returncode == 0, printed.stderr
     spec = json.loads(printed.stdout)[-1]["spec"]
     assert spec["restore"] == {"from": store, "height": 4}
     assert spec["storage"]["objectStore"]["prefix"].startswith("games/since-4-")
 
 
-async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp_path: Path) -> None:
+@pytest.mark.parametrize("flags", [["--from-snapshot"], pytest.param([], marks=pytest.mark.long)], ids=["last", "all"])
+async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp_path: Path, flags: list[str]) -> None:
     port, governor = free_port(), generate()
     save(governor, tmp_path / "ada.pem")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
@@ -170,7 +172,7 @@ async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp
             shutil.rmtree(local.data)
 
             given = [word for file in ("s3.yaml", "world.yaml") for word in ("-f", str(tmp_path / file))]
-            words = ["restore", *given, "--data", str(local.data), "-o", "json"]
+            words = ["restore", *given, *flags, "--data", str(local.data), "-o", "json"]
             refused = await run_cli(*words)
             assert "--new-keys" in refused.stderr
             brought = await for_a_cluster(*words, "--new-keys")
@@ -183,6 +185,8 @@ async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp
             await local.when(is_unsigned, "the new validators wait for signatures")
             await sign("directory-2.cbor")
             await local.settled()
+            await local.when(lambda state: not state.storage.missing, "the nodes have the history")
+            assert not list(local.data.glob(f"secrets/{RESTORE_SECRET}*"))
             async with local.client() as client:
                 (receipt,) = await client.submit(moves(actors, 1), wait=True)
                 assert receipt["height"] > head["height"]

@@ -13,6 +13,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE
 from agentworld_control.health import is_expected
 from agentworld_control.modules.naming import choose_module_id
+from agentworld_core.manifests.fields import parse_duration
 from agentworld_supervisor.status import (
     AgentKeyState,
     MembershipKeyState,
@@ -92,11 +93,21 @@ def build_world_state(
             )
             for row in status.get("revocations") or ()
         ),
-        storage=StorageSummary(bucket_height=(status.get("storage") or {}).get("bucketHeight") or 0),
+        storage=_parse_storage(status.get("storage") or {}),
         problems=tuple(problems),
         notes=tuple(note for note in notes if note not in problems),
         conditions=tuple(conditions_of(world)),
         access=status.get("access") or {},
+    )
+
+
+def _parse_storage(storage: Mapping[str, Any]) -> StorageSummary:
+    return StorageSummary(
+        bucket_height=storage.get("bucketHeight") or 0,
+        bucket_problem=storage.get("bucketProblem") or "",
+        bucket_needed_blocks=storage.get("bucketNeededBlocks") or 0,
+        bucket_needed_ms=parse_duration(storage.get("bucketNeededFor") or "0s", field="status.storage.bucketNeededFor"),
+        seconds_left=storage.get("secondsLeft"),
     )
 
 

@@ -184,6 +184,9 @@ def find_data_dir(path: Path) -> Path:
     """
     candidates = (path, path / "data", *(node / "data" for node in list_own(path / "nodes", ID_PATTERN)))
     data_dirs = [candidate for candidate in candidates if (candidate / WORLD_DB).exists() or needs_migration(candidate)]
+    if not data_dirs and (path / "genesis.cbor").exists():
+        remedy = "start it with `agentworld up`, or read its bucket if it was restored from a snapshot"
+        raise NotFound("has a world whose nodes have no blocks yet", field="source", value=path, remedy=remedy)
     if not data_dirs:
         remedy = "specify the directory that `agentworld up` uses, or the directory that contains a node's world.sqlite"
         raise NotFound("is not a world directory or a node's data directory", field="source", value=path, remedy=remedy)

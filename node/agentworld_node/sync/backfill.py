@@ -422,6 +422,7 @@ class HistoryFetcher:
         while not await self.ledger.wait_height(1, seconds=self.retry_seconds):
             pass
         backoff = Backoff(initial=self.retry_seconds, maximum=MAX_RETRY_SECONDS)
+        retried_height = 0
         while True:
             try:
                 await self._backfill()
@@ -429,9 +430,11 @@ class HistoryFetcher:
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                if isinstance(error, _BucketDamaged) and self._batch_size > 1:
+                if isinstance(error, _BucketDamaged):
                     self._batch_size = 1  # the later blocks of the batch may be intact
-                    continue
+                    if retried_height != self.ledger.first_height:
+                        retried_height = self.ledger.first_height
+                        continue
                 if not self.damage:
                     backoff.reset()
                 self._note_failure(error)

@@ -38,6 +38,15 @@ async def test_default_follows_from_the_genesis_and_a_change_restarts_no_pod(
     assert harness.world["storage"]["recoveryPoint"] == "1m30s"
 
 
+async def test_status_says_how_long_the_bucket_of_a_restore_is_needed() -> None:
+    harness = await running(1)
+    for blocks, expected in {65: (65, "1h5m"), 0: (None, None)}.items():
+        harness.nodes.bucket_needed_blocks = blocks
+        await harness.settle()
+        storage = harness.world["storage"]
+        assert (storage.get("bucketNeededBlocks"), storage.get("bucketNeededFor")) == expected
+
+
 async def test_height_is_kept_during_an_outage_but_not_for_a_bucket_without_blocks() -> None:
     harness = await running(1, storage={"objectStore": NEW})
     nodes = harness.nodes

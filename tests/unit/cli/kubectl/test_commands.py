@@ -329,7 +329,8 @@ def test_restore_applies_manifests_only_if_the_world_does_not_exist(
         async def manifests(self) -> list[dict[str, Any]]:
             return [secret, {"kind": "World", "metadata": {"name": "aurora"}}]
 
-    def open_job(*_: object, keys: Path | None, new_keys: bool, **__: object) -> nullcontext[Lost]:
+    def open_job(*_: object, keys: Path | None, new_keys: bool, **options: object) -> nullcontext[Lost]:
+        assert options["from_snapshot"] is False
         given.append((keys, new_keys))
         return nullcontext(Lost())
 

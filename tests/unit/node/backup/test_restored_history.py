@@ -1,0 +1,85 @@
+"""A world that starts from a snapshot in its bucket runs while it fetches its history, even if that is damaged."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from obstore.store import MemoryStore
+
+from agentworld_client.status import NodeStatus
+from agentworld_core.errors import NotFound
+from agentworld_node.sync import backfill, bucket_fallback
+from tests.unit.node.backup.test_uploader import store, use, write_key  # noqa: F401 - a fixture
+from tests.unit.node.material import registrations
+from tests.unit.node.running import MemoryWorld
+from tests.unit.node.sync.test_state_sync import grow
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.fixture(autouse=True)
+def _short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0)
+    backoff = backfill.Backoff(initial=0.05, maximum=0.05)
+    monkeypatch.setattr(backfill, "Backoff", lambda **_: backoff)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("layout", ["segments", "blobs"])
+async def test_old_damage_is_named_and_its_repair_is_noticed(
+    alone: MemoryWorld,
+    store: MemoryStore,  # noqa: F811
+    tmp_path: Path,
+    layout: str,
+) -> None:
+    write_key(tmp_path)
+    (lost,) = await alone.start("v0")
+    use(lost, tmp_path)
+    for height in (2, 7):
+        await grow(alone, "v0", height)
+        await eventually(lambda: lost.node.bucket.height == lost.node.ledger.height, what="the upload")
+    ledger = lost.node.ledger
+    name = ledger.block_hash(2) if layout == "segments" else ledger.block(2).receipts_root
+    await lost.stop()
+    (path,) = [item["path"] for item in store.list().collect() if name in item["path"]]
+    intact = bytes(store.get(path).bytes())
+    await (store.put_async(path, b"") if layout == "segments" else store.delete_async(path))
+    shutil.rmtree(alone.material.node_folder("v0") / "data")
+    alone.material.write_settings({"reached": 7})
+
+    (restored,) = await alone.start("v0")
+    use(restored, tmp_path)
+    node = restored.node
+    await eventually(lambda: node.history.damage, what="the damage is found")
+    await alone.height(7)
+    await alone.commit("v0", registrations(1, prefix="later")[1])
+    async with restored.client() as client:
+        status = NodeStatus.from_json(await client.status())
+    assert name in status.bucket_problem
+    assert (status.bucket_needed_blocks, status.bucket_needed_ms, status.bucket_complete) == (2, 0, False)
+
+    await store.put_async(path, intact)
+    await eventually(lambda: not node.history.blocks_left and not node.history.damage, what="the whole history")
+
+
+async def test_a_failure_does_not_start_a_replay_from_block_1() -> None:
+    source, outages = Mock(), [None] * (bucket_fallback.SNAPSHOT_TRIES + 1)
+
+    async def request(operation):
+        try:
+            return outages.pop() if outages else await operation(source)
+        except NotFound:
+            return None
+
+    start = AsyncMock(side_effect=[NotFound("a chunk has not arrived"), True])
+    bucket = Mock(request=request, is_suspended=True)  # only the replica answers
+    fallback = bucket_fallback.BucketFallback(
+        ledger=Mock(height=0), bucket=bucket, snapshots=Mock(start_from_bucket=start)
+    )
+    for _ in range(len(outages) + 2):
+        assert await fallback.fetch_blocks(1) == ()
+    assert (start.await_count, source.blocks.call_count) == (2, 0)
