@@ -4742,8 +4742,8 @@ spec:
               conditions:
                 description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
                   Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
-                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, RulesFailing and SecretsExposed.
-                  See `kubectl explain validator.status.conditions`.'
+                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing
+                  and SecretsExposed. See `kubectl explain validator.status.conditions`.'
                 type: array
                 maxItems: 32
                 x-kubernetes-list-type: map

@@ -41,6 +41,7 @@ _DEPLOYMENTS = """\
 | Key revocation | All running nodes reject the key |
 | WorldModule | The module is active |
 | AgentKey | The key is assigned, or the agent is banned |
+| Fuel limit or state limit | The proposal is applied |
 | Hibernation, or suspension of a Validator | The pods have terminated |
 | Pause | Immediately, unless the World has started and is not ready, or a change of access is not in effect yet |
 

@@ -51,7 +51,7 @@ WORLD_FILES = "|".join(
     [
         TOP_LEVEL_NAMES,
         ACCESS_FILES,
-        rf"deployments/({ID_PATTERN}/({DEPLOYMENT_FILES})|{written('(dev-origins|agent-keys)[.]json')})",
+        rf"deployments/({ID_PATTERN}/({DEPLOYMENT_FILES})|{written('(dev-origins|agent-keys|limits)[.]json')})",
         "deployments/" + written(f"dev-migrations[.]{ID_PATTERN}[.]json"),
         f"keys/{ID_PATTERN}/" + written(rf"{KEY_FILE}|ring\.json|{ID_PATTERN}\.copy"),
         f"nodes/{ID_PATTERN}/" + written(r"config\.json|internal\.json|identity\.pem|pid|log|log\.1"),

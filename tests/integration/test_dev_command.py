@@ -179,6 +179,7 @@ async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fue
     (log,) = (tmp_path / "share/agentworld/.dev").glob("*/nodes/*/log")
     (line,) = [line for line in log.read_text(encoding="utf-8").splitlines() if "out of fuel" in line]
     assert re.search(r"dice ran out of fuel at File .*dice.py.*, line 7, in spin", line)
+    assert clear_world(log.parents[2]) == [], "--fresh also deletes the progress of the limits"
 
 
 def qr_code(link: str) -> str:

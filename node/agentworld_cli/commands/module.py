@@ -26,6 +26,7 @@ from agentworld_cli.verification import new_sandbox
 from agentworld_client.build_warnings import BuildWarning
 from agentworld_client.compiled_modules import is_script
 from agentworld_client.errors import GatewayError, GatewayUnreachable
+from agentworld_client.fuel_advice import with_remedy
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record, subscription_warnings
 from agentworld_client.module_versions import choose_version
@@ -491,7 +492,7 @@ def _print_modules(modules: list[dict[str, Any]]) -> None:
     for item in modules:
         if calls := item["failed_calls"]:
             message = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, most recently at height"
-            reason = ": ".join(filter(None, [calls[-1]["code"], calls[-1]["detail"]]))
+            reason = ": ".join(filter(None, [calls[-1]["code"], with_remedy(calls[-1]["detail"])]))
             console.print(f"{item['module_id']}: {message} {calls[-1]['height']}: {reason}", markup=False)
 
 

@@ -369,7 +369,8 @@ class WorldStatus:
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
     #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective. If they
-    #: apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, RulesFailing and SecretsExposed.
+    #: apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing and
+    #: SecretsExposed.
     conditions: Conditions = ()
     #: Operations in progress that are expected to finish without intervention, each with its deadline.
     waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, unique_by=["id"])] = ()
