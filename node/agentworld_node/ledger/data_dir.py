@@ -237,4 +237,4 @@ def _delete_state_cache(path: Path) -> None:
         if path.exists():
             delete_own(path, "[0-9]+|new")
     except OSError as error:
-        log.warning("failed to delete %s, which is no longer used: %s", path, error)
+        log.warning("failed to clean up the unused cache %s: %s", path, error)
