@@ -121,8 +121,9 @@ async def check_restore(folder: Path, port: int, *, reported: int) -> None:
         assert report.block_hash == block_hash_of(chain.bundles[report.height - 1].block)
         listed = await list_snapshots(job.source._store, trusted, up_to=reported, interval=1)
         for height, bundle in enumerate(chain.bundles[:reported], 1):
-            snapshot = snapshot_of(chain, height) if bundle.block.snapshot_ref and height in listed else []
-            for blob_id in {*needed_blobs(chain, height).values(), *snapshot}:
+            snapshot = snapshot_of(chain, height) if bundle.block.snapshot_ref else []
+            skipped = [] if height in listed else snapshot
+            for blob_id in {*needed_blobs(chain, height).values(), *snapshot}.difference(skipped):
                 await job.source.blob(blob_id, height=height)
 
 
