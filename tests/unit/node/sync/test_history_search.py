@@ -59,6 +59,7 @@ async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
         yield Pair(alone, session)
 
 
+@pytest.mark.slow
 async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, monkeypatch) -> None:
     monkeypatch.setattr("agentworld_node.api.player_reads.PAGE_SECONDS", 3600)
     for path in QUERIES:
