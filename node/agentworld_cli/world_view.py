@@ -208,6 +208,7 @@ def print_world(state: WorldState) -> None:
         ]
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
     _print_backup(state)
+    _print_disk(state.storage.seconds_left)
     print_access(state)
     if command := observe_command(state):
         console.print(f"to observe: {command}", markup=False)
