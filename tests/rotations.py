@@ -42,8 +42,8 @@ async def commit_rotations(ledger: Ledger, key: Signer, *, governor: Signer, cou
         header = solo_header(chain, key, time_ms=chain.time_ms + 1)
         block, batch, execution = make_block(chain, (), header, key, directory=directory)
         await ledger.apply(certify_solo(chain, block, batch, key), execution=execution)
-        await ledger.store_revocation(statement)
         ledger.revocations.add(statement)
         if block.snapshot_ref is not None:
             await ledger.wait_until_idle()
         key = key_of(directory.members[0].keys[0].generation)
+    await ledger.store_revocations(ledger.revocations.in_order)

@@ -21,11 +21,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping
 from dataclasses import field, replace
 from typing import Any
 
 from agentworld_client.errors import GatewayError
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, in_step
 from agentworld_client.util.clock import parse_time
@@ -165,7 +166,7 @@ class MembershipResult:
     history: MembershipHistory = field(default_factory=MembershipHistory)
     """The key ownership and the last change of members, accumulated over all epochs up to ``directory``."""
     archived_key_ids: tuple[str, ...] = ()
-    """The entries of ``spec.revoked`` that may be removed: the ledger lists them, and we no longer store all details."""
+    """The entries of ``spec.revoked`` that may be removed: they are in the ledger, and too old to be stored."""
 
     @property
     def revoked_count(self) -> int:
@@ -393,8 +394,7 @@ class _MembershipReconciler:
         self._history = before.history if before.directory else MembershipHistory().then(None, current)
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
-                for epoch in range(current.epoch + 1, report.epoch + 1):
-                    following = await self._backend.client(name).directory(epoch)
+                async for following in self._fetch_directories(name, range(current.epoch + 1, report.epoch + 1)):
                     check_next_directory(current, following, omitted=self._history.omitted)
                     current, self._history = following, self._history.then(current, following)
             except AgentWorldError as error:
@@ -404,6 +404,9 @@ class _MembershipReconciler:
                 self._remote_members = remote_member_ids(self._topology, genesis.directory, current, held)
                 return current
         return None
+
+    def _fetch_directories(self, node: str, epochs: range) -> AsyncIterator[Directory]:
+        return fetch_ahead(lambda epoch: self._backend.client(node).directory(epoch), epochs)
 
     def _is_behind(self, verified: Directory) -> bool:
         """Return whether the nodes are still catching up, so that their membership directory may be outdated.
@@ -781,11 +784,12 @@ class _MembershipReconciler:
         )
         result = await self._publish_directory(current, result, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
+        awaiting_revocation = {key_id for key_id in self._requested_key_ids() if not result.is_revoked(key_id)}
         for name in plan.rotations:
             # This is safe now, because the keys have just been removed from the key directories.
             if key_ids := {key_id for owner, key_id in plan.keys_to_destroy if owner == name}:
                 await self._backend.destroy_keys(name, key_ids)
-                if old_ids := key_ids & self._backend.ring(name).old_key_ids:
+                if old_ids := (key_ids - awaiting_revocation) & self._backend.ring(name).old_key_ids:
                     await self._backend.forget_keys(name, old_ids)
         return replace(result, active=active)
 

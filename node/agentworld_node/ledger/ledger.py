@@ -917,6 +917,16 @@ class Ledger:
         """Store a key revocation durably."""
         await self.persistence.write(lambda: self._world.put_statement(REVOCATION, encode(statement)))
 
+    async def store_revocations(self, statements: Sequence[Revocation]) -> None:
+        """Store many key revocations durably, in one transaction."""
+
+        def write() -> None:
+            with self._world.transaction():
+                for statement in statements:
+                    self._world.put_statement(REVOCATION, encode(statement))
+
+        await self.persistence.write(write)
+
     async def store_evidence(self, evidence: Equivocation) -> None:
         """Store evidence of equivocation (a validator has signed two conflicting messages) durably."""
         await self.persistence.write(lambda: self._world.put_statement(EVIDENCE, encode(evidence)))

@@ -10,16 +10,13 @@ import logging
 from collections.abc import Callable
 
 from agentworld_client.bucket.source import BucketSource
-from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError
-from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.omitted import OMIT_AT
-from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Revocation
+from agentworld_core.set_reconciliation import MAX_WANTED
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.sync.signed_set import SignedSetExchange
+from agentworld_node.sync.signed_set import SignedSet
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
@@ -33,7 +30,7 @@ class RestoredRevocations:
     """Reads the revocations that this node lacks, at most once per start."""
 
     ledger: Ledger
-    exchange: SignedSetExchange[Revocation]
+    revocations: SignedSet[Revocation]
     bucket: BucketReader
     restore_bucket: BucketReader
     is_ready: Callable[[], bool]
@@ -58,21 +55,12 @@ class RestoredRevocations:
         return self.bucket if known < listed and self.bucket.spec() is not None else None
 
     async def _fetch(self, source: BucketSource) -> bool:
-        revoked, ignored = self.ledger.revocations, 0
-        for data in (await source.documents("revocations", skip=revoked)).values():
-            await asyncio.sleep(0)  # there may be thousands, so let other tasks run
-            latest = self.ledger.chain.directories[-1]
-            try:
-                statement = decode(Revocation, data)
-                check_revocation(
-                    statement, latest.directory, revoked_key_ids=revoked, forced=True, omitted=latest.omitted
-                )
-            except AgentWorldError:
-                ignored += 1
-                continue
-            # The restore has already decided about the trusted keys, and has checked that a quorum remains.
-            if statement.key_id not in trusted_key_ids(latest.directory):
-                await self.exchange.store(statement)
-        if ignored:
-            log.warning("ignored %d revocations in the bucket that this world's governance has not signed", ignored)
+        payloads = list((await source.documents("revocations", skip=self.ledger.revocations)).values())
+        added = 0
+        for start in range(0, len(payloads), MAX_WANTED):
+            # This leaves out the trusted keys. The restore has handed those over, and checked that a quorum remains.
+            added += await self.revocations.add_backlog(payloads[start : start + MAX_WANTED])
+            await asyncio.sleep(0)
+        if added < len(payloads):
+            log.info("skipped %d revocations in the bucket that are known or do not apply", len(payloads) - added)
         return True

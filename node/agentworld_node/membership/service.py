@@ -28,6 +28,7 @@ from agentworld_core.membership.directory import (
     OUTDATED,
     directory_hash,
     is_expired,
+    trusted_key_ids,
 )
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import BlockBundle, Directory, Revocation, Revocations
@@ -116,6 +117,32 @@ class SharedRevocations(SignedSet[Revocation]):
         self.on_added()
         return True
 
+    def has(self, item: Revocation) -> bool:
+        return self.keyring.revocations.get(item.key_id) == item
+
+    async def add_backlog(self, payloads: Sequence[bytes], /) -> int:
+        # A new node of an old world would take minutes to write and gossip each of thousands of revocations. Those of
+        # trusted keys are left to the caller, because they are urgent, and may invalidate the signatures of others.
+        latest, revoked = self.ledger.chain.directories[-1], self.keyring.revocations
+        trusted_ids, valid = trusted_key_ids(latest.directory), dict[str, Revocation]()
+        for payload in payloads:
+            with contextlib.suppress(AgentWorldError):  # the caller reports the items that are not stored
+                item = self.decode(payload)
+                if item.key_id not in revoked and item.key_id not in trusted_ids:
+                    check_revocation(
+                        item, latest.directory, revoked_key_ids=revoked, forced=True, omitted=latest.omitted
+                    )
+                    valid[item.key_id] = item
+        if not valid:
+            return 0
+        await self.ledger.store_revocations(list(valid.values()))
+        added = [item for item in valid.values() if revoked.add(item)]
+        for item in added:
+            audit_applied(self.audit, item)
+        log.info("stored %d earlier key revocations", len(added))
+        self.on_added()
+        return len(added)
+
 
 @dataclass(kw_only=True, eq=False)
 class MembershipRole:
@@ -134,10 +161,11 @@ class MembershipRole:
         world_id = self.ledger.genesis.world_id
         self._repeated: dict[str, float] = {}  # when each revocation was submitted to this node, by key id
         self._directory_topic = topic(world_id, "membership")
+        self.revocations = SharedRevocations(
+            ledger=self.ledger, keyring=self.keyring, audit=self.audit, on_added=self.validator.work_changed
+        )
         self.exchange = SignedSetExchange(
-            SharedRevocations(
-                ledger=self.ledger, keyring=self.keyring, audit=self.audit, on_added=self.validator.work_changed
-            ),
+            self.revocations,
             world_id=world_id,
             network=self.network,
             refused=self.refused,

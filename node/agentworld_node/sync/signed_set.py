@@ -134,6 +134,14 @@ class SignedSet(ABC, Generic[Item]):
     async def add(self, item: Item) -> bool:
         """Persist a verified item, then let it take effect, and return whether it was added to the set."""
 
+    def has(self, item: Item) -> bool:
+        """Return whether the set has exactly this item."""
+        return item in self.items()
+
+    async def add_backlog(self, _payloads: Sequence[bytes], /) -> int:
+        """Verify and store at once those of many encoded items that need no gossip, and return their number."""
+        return 0
+
 
 class RefusedMessages:
     """Counts and logs the peer messages that this node refuses, and bans their senders where warranted.
@@ -245,7 +253,7 @@ class SignedSetExchange(Generic[Item]):
             item = self._items.decode(payload)
             if not self._needs(item):
                 # Relay only the exact item that we have. An item that is merely equivalent has not been verified.
-                return item in self._items.items()
+                return self._items.has(item)
             self._items.check(item, peer_id)
             self.store_in_background(item)
         except AgentWorldError as error:
@@ -285,6 +293,8 @@ class SignedSetExchange(Generic[Item]):
                 response = await self._request(peer_id, wanted=missing[start : start + MAX_WANTED])
                 if response is None:
                     continue
+                if len(missing) > MAX_WANTED:
+                    merged += await self._items.add_backlog(response.items)
                 for payload in response.items:
                     # Process the items sequentially: one item can revoke the key that has signed the next one.
                     accepted = await self._accept_fetched(peer_id, payload)

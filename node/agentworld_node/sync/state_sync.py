@@ -13,9 +13,10 @@ the results.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Annotated
 
 from agentworld_client.bucket.source import BucketSource
@@ -359,18 +360,23 @@ class StateSync:
         """
         chain = DirectoryChain(self.ledger.genesis.directory)
         fetched = dict[str, bytes]()
-        for index, blob_id in enumerate(content_ids):
-            is_stored = not self.ledger.missing_or_corrupt([blob_id])
-            if not is_stored and blob_id not in fetched:
-                # Verify each response before the next. Otherwise a peer could make us download any amount of data.
-                # The first new directory comes alone, so that an invented list costs only one blob.
-                fetched = await self.content.fetch_some(content_ids[index : index + (MAX_IDS if fetched else 1)])
-            data = self.ledger.blob(blob_id) if is_stored else fetched[blob_id]
-            directory = decode(Directory, data, limit=MAX_BLOB_BYTES)
-            chain.append(directory)
-            if not is_stored:
-                await self.ledger.store_blobs([data])
-            await asyncio.sleep(0)  # there may be thousands, so let other tasks run
+
+        def extend(ids: Sequence[str], missing: Collection[str]) -> list[bytes]:
+            """Verify the first directory and those after it that are at hand. Return the blobs that are new."""
+            available = [ids[0], *itertools.takewhile(lambda item: item in fetched or item not in missing, ids[1:])]
+            for blob_id in available:
+                data = fetched[blob_id] if blob_id in missing else self.ledger.blob(blob_id)
+                chain.append(decode(Directory, data, limit=MAX_BLOB_BYTES))
+            return [fetched[blob_id] for blob_id in available if blob_id in missing]
+
+        while ids := content_ids[len(chain.verified) - 1 : len(chain.verified) - 1 + MAX_IDS]:
+            missing = await asyncio.to_thread(self.ledger.missing_or_corrupt, ids)
+            # Verify each response before the next. Otherwise a peer could make us download any amount of data.
+            # The first new directory comes alone, so that an invented list costs only one blob.
+            if ids[0] in missing:
+                fetched = await self.content.fetch_some(ids if fetched else ids[:1])
+            if new := await asyncio.to_thread(extend, ids, missing):
+                await self.ledger.store_blobs(new)
         return chain.verified
 
     def _restore_chain(self, bundle: BlockBundle, directories: Sequence[Directory]) -> ChainState:

@@ -258,7 +258,7 @@ async def test_many_revocations_are_sent_in_batches_and_unknown_key_ids_are_skip
     ids = [one.key_id for one in made]
     home.edit(key(revoked=revoked(*ids, "f" * 32)))
     sizes = []
-    while len(home.revoked("aurora-3")) < len(ids):
+    for _ in range(3):
         await home.once()
         sizes.append(len(home.revoked("aurora-3")))
     assert sizes == [64, 128, 150]

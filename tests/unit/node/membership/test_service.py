@@ -280,6 +280,16 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
+    async def test_a_backlog_is_stored_without_forged_revocations_and_those_of_trusted_keys(
+        self, tmp_path: Path
+    ) -> None:
+        async with rig(tmp_path) as it:
+            old = [statement(f"{number:032x}", "gov") for number in range(3)]
+            others = [statement("ab" * 16, "thief"), statement(signer("gov").key_id, "gov")]
+            assert await it.membership().revocations.add_backlog([b"garbage", *map(encode, others + old)]) == 3
+            assert it.keyring.revocations.in_order == old
+        assert records(tmp_path, REVOCATION) == 3
+
     async def test_a_revocation_received_from_many_sources_is_stored_once(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.membership()
