@@ -175,7 +175,7 @@ class RestoreJob:
         except (VerificationFailed, HashMismatch, NotFound) as error:
             advice = "add --from-snapshot, which needs no block before the last snapshot"
             if self.from_snapshot:
-                advice = "use --height to restore the world before the damage"
+                advice = "use --height to restore the world before the damage, because no usable snapshot follows it"
             error.remedy = f"{error.remedy}. Alternatively, {advice}" if error.remedy else advice
             raise
 
