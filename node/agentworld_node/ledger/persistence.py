@@ -69,7 +69,7 @@ class Persistence:
             return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=LIMIT_REMEDY)
         if self.full and self._reclaim_problem:
             remedy = "expand the volume, or free up 64 MiB of disk space and enable spec.storage.pruneToBucket"
-            cause = "the data directory is full, and has no room even to delete blocks"
+            cause = "the data directory is full, and has no room even for pruning"
             return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=remedy)
         if self.full:
             return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=VOLUME_REMEDY)
