@@ -82,7 +82,7 @@ async def test_blocks_missing_from_the_bucket_are_reported(
 async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def away(*_: object) -> None:
+    def away(*_: object, **__: object) -> None:
         raise NotAvailable("cannot be reached")
 
     monkeypatch.setattr(ObjectStore, "sizes", away)
