@@ -35,6 +35,7 @@ from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.membership.addresses import is_loopback
+from agentworld_core.membership.revocation import select_recent
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
@@ -191,7 +192,7 @@ def _write_plan(
     declared, _ = merge_manifests(None, manifest_set.manifests, has_genesis=True, signing_keys={})
     world_dir.import_key_backup(plan.keys)
     world_dir.save_genesis(plan.genesis)
-    world_dir.save_signed(SignedDocuments(revocations={item.key_id: item for item in plan.point.revocations}))
+    world_dir.save_signed(SignedDocuments(revocations=select_recent(plan.point.revocations, plan.point.omitted)))
     world_dir.save_reached(plan.point.height)
     world_dir.save_secrets(secrets, declared.world.spec.node_entries)
     world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])

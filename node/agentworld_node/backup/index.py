@@ -33,6 +33,7 @@ from agentworld_client.bucket.layout import (
 )
 from agentworld_client.bucket.object_store import OBJECTS_PER_LISTING, ObjectStore, OverwriteRefused
 from agentworld_client.bucket.segment_reader import SegmentReader
+from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -216,11 +217,17 @@ class BucketIndex:
         counts = len(carried), len(revocations)
         documents = self.documents(carried[epochs:], revocations.in_order[revoked:])
         new = {name: content for name, content in documents if name not in self._uploaded_documents}
-        listed = await self._list_documents() if len(new) > MAX_SINGLE_LOOKUPS else set()
-        for name, content in new.items():
-            if name not in listed and not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
-                await self.store.put_or_repair(path, content())
+
+        async def upload(name: str) -> None:
+            if not await self.store.exists(path := f"{self.ledger.genesis_hash}/{name}"):
+                await self.store.put_or_repair(path, new[name]())
+
+        if len(new) > MAX_SINGLE_LOOKUPS:
+            async for _ in fetch_ahead(upload, sorted(new.keys() - await self._list_documents())):
                 self.on_progress()
+        else:
+            for name in new:
+                await upload(name)
         if len(self._uploaded_documents) == known:  # otherwise a scan has found a loss in the meantime
             self._uploaded_documents.update(new)
             self._uploaded_counts = counts
