@@ -25,6 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.bench import (
+    age,
     backup,
     consensus,
     debugging,
@@ -57,6 +58,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "join": joining.measure_join,
     "backup": backup.measure_backup,
     "debug": debugging.measure_debug,
+    "age": age.measure_age,
     "mesa": mesa_peer.compare_with_mesa,
     "study": study.measure_study,
     "fleet": fleet.measure_fleet,

@@ -91,7 +91,8 @@ def measure_usage(world: Validators, proxy: BucketProxy, *, bucket_dir: Path, bl
     wait_until(lambda: all(read_storage("bucket_complete")), "every validator has scanned the bucket", pause=0.5)
     startup_requests = len(proxy.requests)
     # Only the first snapshot stores the rules, so it must not be extrapolated. Actions get the town past it sooner.
-    while max(world.heights()) < blocks:
+    has_entries = blocks > 1 and not world.code  # the release uploads every snapshot, without an entry
+    while max(world.heights()) < blocks or (has_entries and not any(bucket_dir.rglob("snapshots/*"))):
         world.load(1, in_flight=1)
     first_height, first_request, bytes_before = sample_at(max(world.heights()) + 1)
     started = time.monotonic()

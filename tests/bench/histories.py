@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable, Iterable
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from unittest import mock
 
 from agentworld.modules import engine
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import ActionEnvelope, Genesis
+from agentworld_core.signing import Signer
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.filesystem import File, FileSystem
 from tests.solo import solo_block
@@ -32,28 +33,39 @@ def build_history(
         history_dir.mkdir(parents=True, exist_ok=True)
         genesis_file.write_bytes(encode(create_genesis()))
     genesis = decode(Genesis, genesis_file.read_bytes())
-    # This part is not measured, and syncing each block would only make it slower.
+    with open_without_sync(history_dir / "data", genesis) as ledger:
+        batches = ([action] for action in itertools.islice(actions, ledger.height, height))
+        refused = asyncio.run(commit_blocks(ledger, batches, key=signer("v0"), block_ms=block_ms))
+    assert not refused, f"{refused} actions were refused"
+
+
+@contextmanager
+def open_without_sync(data_dir: Path, genesis: Genesis) -> Iterator[Ledger]:
+    """Open a ledger for work that is not measured, which a sync for each block would only make slower."""
     with (
         mock.patch.object(File, "sync", _skip_sync),
         mock.patch.object(FileSystem, "sync_dir", _skip_sync),
         mock.patch.object(FileSystem, "synchronous", "OFF"),
-        closing(Ledger.open(history_dir / "data", genesis, sandbox=engine() if genesis.modules else None)) as ledger,
+        closing(Ledger.open(data_dir, genesis, sandbox=engine())) as ledger,
     ):
-        if ledger.height < height:
-            print(f"building blocks {ledger.height + 1:,} to {height:,} in {history_dir}", flush=True)
-            asyncio.run(_commit_blocks(ledger, itertools.islice(actions, ledger.height, height), block_ms))
+        yield ledger
 
 
 def _skip_sync(*_: object, **__: object) -> None:
     """Do nothing. A Mock would record each of the calls."""
 
 
-async def _commit_blocks(ledger: Ledger, actions: Iterable[ActionEnvelope], block_ms: int) -> None:
-    """Execute, certify and store blocks of one action each, as the world's only validator would."""
-    validator_key = signer("v0")
-    for action in actions:
-        bundle, execution = solo_block(ledger.chain, [action], validator_key, time_ms=ledger.chain.time_ms + block_ms)
-        assert execution.receipts[0].ok, execution.receipts[0]
+async def commit_blocks(
+    ledger: Ledger, batches: Iterable[Sequence[ActionEnvelope]], *, key: Signer, block_ms: int
+) -> int:
+    """Execute, certify and store blocks, as the world's only validator would. Return the number of refused actions."""
+    refused = 0
+    for batch in batches:
+        bundle, execution = solo_block(ledger.chain, batch, key, time_ms=ledger.chain.time_ms + block_ms)
+        refused += sum(not receipt.ok for receipt in execution.receipts)
         await ledger.apply(bundle, execution=execution)
         if bundle.block.snapshot_ref is not None:
             await ledger.wait_until_idle()  # a node has the time to record each snapshot, and to delete old ones
+        if ledger.height % 10_000 == 0:
+            print(f"  built {ledger.height:,} blocks", flush=True)
+    return refused

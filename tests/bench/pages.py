@@ -33,6 +33,7 @@ TITLES = {
     "join": "New nodes",
     "backup": "Backups",
     "debug": "Debugging",
+    "age": "Old worlds",
     "mesa": "Fast mode",
     "study": "Studies",
     "fleet": "The operator",

@@ -33,6 +33,17 @@ def alternate(loads: Mapping[Name, Callable[[], LoadRun]], rounds: int) -> dict[
     return dict(runs)
 
 
+def measure_pairs(ours: Callable[[], float], theirs: Callable[[], float], *, pairs: int) -> list[tuple[float, float]]:
+    """Return our figure and theirs for each pair of runs. The order of the runs alternates."""
+    return [(theirs(), ours())[::-1] if pair % 2 else (ours(), theirs()) for pair in range(pairs)]
+
+
+def compare_costs(pairs: Sequence[tuple[float, float]], **fields: Any) -> Result:
+    """Return the result for pairs of our figure and theirs, where less is better."""
+    ours, theirs = map(median, zip(*pairs, strict=True))
+    return Result(ours=ours, theirs=theirs, ratios=[their / our for our, their in pairs], **fields)
+
+
 class IdleMeter:
     """Measures the CPU time that the processes of one side use while the other side has a load."""
 

@@ -42,6 +42,15 @@ def plain_actions() -> Iterator[ActionEnvelope]:
         yield sign_action(action, signers[number % PLAIN_AGENTS])
 
 
+def crowd_actions(count: int) -> Iterator[ActionEnvelope]:
+    """Yield registrations, and then moves of random agents, so that every chunk changes between two snapshots."""
+    rng = random.Random(1)
+    agents, actions = registrations(count)
+    yield from actions
+    while True:
+        yield rng.choice(agents).act("agent.move", {"to": [rng.randrange(1000), rng.randrange(1000)]})
+
+
 def large_actions() -> Iterator[ActionEnvelope]:
     """Yield the registrations of ``LARGE_AGENTS`` agents, and then actions that each create an object of 15 kB."""
     agents, actions = registrations(LARGE_AGENTS)
