@@ -124,7 +124,8 @@ class OldWorld:
     @contextmanager
     def copied_to(self, folder: Path) -> Iterator[OldWorld]:
         """Yield a stopped copy whose S3 server is running, and which owns the backup there."""
-        copy = OldWorld(shutil.copytree(self.folder, folder, ignore=shutil.ignore_patterns("*.tar*")), self.height)
+        shutil.copytree(self.folder, folder, symlinks=True, ignore=shutil.ignore_patterns("*.tar*"))
+        copy = OldWorld(folder, self.height)
         with copy.serving_bucket():
             asyncio.run(skip_takeover_wait(copy.world_dir, genesis_hash(copy.genesis), port=copy.bucket_port))
             yield copy
