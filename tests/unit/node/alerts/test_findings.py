@@ -178,6 +178,7 @@ class Parts:
         self.ledger = SimpleNamespace(
             write_problem=None,
             evidence={},
+            fuel_uses=(),
             genesis=SimpleNamespace(world_id="aurora"),
             height=0,
             chain=SimpleNamespace(tree=Tree.empty()),
