@@ -189,6 +189,8 @@ def append_blocks(world: OldWorld, actions: Iterator[ActionEnvelope], *, per_blo
         # The history must end in the past, so that the validator can continue it.
         refused = asyncio.run(commit_blocks(ledger, batches, key=key, block_ms=1))
     assert refused < world.height * per_block / 2, f"{refused} actions were refused"
+    # Only an empty gateway starts from a snapshot. This one would execute all the new blocks.
+    shutil.rmtree(world.world_dir / "nodes/aurora-gateway-0/data")
 
 
 def back_up(world: OldWorld) -> None:
