@@ -281,7 +281,8 @@ class WorldFile(SqliteFile):
 
     def close(self) -> None:
         """Close both connections. This may be called more than once."""
-        with self._reader_lock:
+        # A checkpoint has a third connection. If that closed last, it would delete the WAL while the caller moves it.
+        with self._checkpoint_lock, self._reader_lock:
             if self._reader is not None:
                 self._reader.close()
         super().close()

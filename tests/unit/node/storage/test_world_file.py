@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import sqlite3
+import threading
 from pathlib import Path
 
 import pytest
@@ -59,3 +61,25 @@ def test_an_action_is_located_at_its_first_receipt_or_its_success(tmp_path: Path
                 here = height, item.position
                 expected[item.action_id] = here if item.ok else min(here, expected.get(item.action_id, here))
             assert world.locate_actions(expected) == expected
+
+
+def test_closing_waits_for_a_checkpoint_in_another_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, files_after_close = WorldFile(tmp_path / "world.sqlite"), []
+    world.put([b"data"])
+    connect = world._connect
+
+    def close() -> None:
+        world.close()
+        files_after_close.extend(path.name for path in tmp_path.iterdir())
+
+    def connect_and_close(**options: float) -> sqlite3.Connection:
+        connection = connect(**options)
+        closer.start()
+        closer.join(0.2)
+        return connection
+
+    closer = threading.Thread(target=close)
+    monkeypatch.setattr(world, "_connect", connect_and_close)
+    world.checkpoint()
+    closer.join()
+    assert files_after_close == ["world.sqlite"]
