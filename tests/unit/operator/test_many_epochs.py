@@ -99,6 +99,7 @@ async def test_a_key_can_be_revoked_after_its_secret_is_gone_and_with_a_full_con
     assert {entry.key_id for entry in harness.nodes.chain[-1].revoked} == set(key_ids)
 
 
+@pytest.mark.real_time  # The object store uses its own threads.
 async def test_a_restore_to_an_earlier_height_finds_the_keys_of_that_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restore_point, "FIRST_KEY_BACKUPS", 3)
     buckets, harness = Buckets(monkeypatch), await running(1, backup=BACKUP)

@@ -31,6 +31,8 @@ TESTED_ELSEWHERE = (
     "gateway.access.players",
     "genesis.modules",
     "genesis.state",
+    "governance.fuelLimit",
+    "governance.maxStateBytes",
     "governance.rules",
     "governance.threshold",
     "observers.service.peerPort",
@@ -44,6 +46,8 @@ TESTED_ELSEWHERE = (
 SKIPPED_WHILE_RUNNING = (
     "gateway.access.players",
     "gateway.tls",
+    "governance.fuelLimit",
+    "governance.maxStateBytes",
     "governance.threshold",
     "observers.service.peerPort",
     "restore",

@@ -117,7 +117,8 @@ def test_a_truncated_failure_text_keeps_the_line_the_rule_and_the_row(failure_of
 
 
 @pytest.mark.slow
-def test_a_rule_that_exhausts_its_memory_still_reports_a_memory_error(failure_of):
+def test_a_rule_that_exhausts_its_memory_still_reports_a_memory_error(failure_of, monkeypatch):
+    monkeypatch.setattr(scripts, "scaled", lambda size, _fuel: size)  # or the memory would grow with the fuel
     assert "MemoryError" in failure_of("bank.full", compare=False)
 
 

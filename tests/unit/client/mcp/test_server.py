@@ -6,7 +6,7 @@ import asyncio
 import json
 import re
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from contextvars import ContextVar
 from pathlib import Path
 
 import pytest
@@ -192,7 +192,7 @@ async def test_look_output_does_not_grow_with_the_population():
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", [1, 3])
 async def test_messages_are_shown_once_across_restarts_and_the_mailbox_never_fills(rules, monkeypatch, text_snapshot):
-    monkeypatch.setattr(worlds, "NEW_WORLD", replace(worlds.NEW_WORLD, rules=rules))
+    monkeypatch.setattr(worlds, "PROTOCOL_VERSION", ContextVar("version", default=rules))
     monkeypatch.setattr(worlds, "_random_seed_of", lambda *_: "")  # a seed and limits need protocol version 4
     monkeypatch.setattr(worlds, "MAX_STATE_LIMIT", 0)
     world = World(fuel_limit=0)

@@ -90,7 +90,10 @@ async def test_a_proposer_cannot_hold_its_round_with_an_unfinished_message(
         for running in await world.start(*OTHERS):
             running.network.link_overrides[peer_id("v1")] = {"is_receiving": True, "silent_ms": silent_ms}
         set_timeouts(world, propose_ms=50, vote_ms=50)
-        await world.commit("v0", [agent("ada").act("agent.register", {"position": [0, 0]})])
+        async with world.nodes["v0"].client() as client:
+            # A request for a receipt would end at about the same time as the default grace period.
+            await client.submit([agent("ada").act("agent.register", {"position": [0, 0]})])
+        await eventually(world.nodes["v0"].node.ledger.count_actions, seconds=120)
         await mute.stop()
 
 
