@@ -48,7 +48,7 @@ def measure_age(work_dir: Path, quick: bool) -> list[Result]:
 def compare_towns(cached: tuple[OldWorld, OldWorld], work_dir: Path, *, pairs: int) -> Iterator[Result]:
     scenario = f"Town of {cached[0].height:,} blocks"
     compare = partial(compare_ages, pairs=pairs, id="age", goal=TIME_GOAL)
-    worst = {town.height: asyncio.run(find_worst_height(town)) for town in cached}
+    worst = {town.height: asyncio.run(find_worst_heights(town)) for town in cached}
     recover = partial(time_recovery, work_dir=work_dir)
     yield compare(recover, cached, case=f"{scenario}: time from an empty machine and a bucket to a new commit")
     with cached[0].copied_to(work_dir / "old") as old, cached[1].copied_to(work_dir / "young") as young:
@@ -56,25 +56,30 @@ def compare_towns(cached: tuple[OldWorld, OldWorld], work_dir: Path, *, pairs: i
         with old.running(), young.running():
             yield from compare_idle_nodes(old, young, scenario=scenario, pairs=pairs)
             yield compare(
-                lambda town: time_inspect(town, worst[town.height]),
+                lambda town: max(time_inspect(town, height) for height in worst[town.height]),
                 (old, young),
                 case=f"{scenario}: time to inspect the state at the worst height",
             )
             yield compare(
-                lambda town: time_debug(town, worst[town.height], source=town.gateway_url),
+                lambda town: max(time_debug(town, height, source=town.gateway_url) for height in worst[town.height]),
                 (old, young),
                 case=f"{scenario}: time to debug an action at the worst height",
             )
             yield compare_searches(old, scenario=scenario, pairs=pairs)
 
 
-async def find_worst_height(town: OldWorld) -> int:
-    """Return the height that is farthest from the snapshot below it. Of several, return the one nearest the middle."""
+async def find_worst_heights(town: OldWorld) -> list[int]:
+    """Return the height that is farthest from the snapshot below it, for each half of the history.
+
+    The first snapshot is late, because it has the rules. Alone, it would hide a cost that grows with the height.
+    """
+    heights = range(INTERVAL - 1, town.height, INTERVAL)
     with closing(DataDirSource(town.data_dir)) as source:
-        heights = sorted(range(INTERVAL - 1, town.height, INTERVAL), key=lambda height: abs(height - town.height / 2))
         distances = {height: height - await source.snapshot_before(height) for height in heights}
-    worst = max(heights, key=distances.__getitem__)
-    print(f"  of {town.height:,} blocks, {worst:,} is the worst: {distances[worst]} after a snapshot", flush=True)
+    middle = len(heights) // 2
+    worst = [max(half, key=distances.__getitem__) for half in (heights[:middle], heights[middle:])]
+    for height in worst:
+        print(f"  block {height:,} of {town.height:,} is {distances[height]:,} after a snapshot", flush=True)
     return worst
 
 
