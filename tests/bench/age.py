@@ -101,9 +101,13 @@ def time_recovery(town: OldWorld, *, work_dir: Path) -> float:
 
 
 def time_restart(town: OldWorld) -> float:
+    def is_copy() -> bool:
+        storage = asyncio.run(town.read_storage_status())
+        return bool(storage.get("checked")) and not storage["missing"]
+
     started = time.perf_counter()
     with town.running():
-        wait_until(lambda: asyncio.run(town.read_storage_status()).get("holders"), "the validator counts as a copy")
+        wait_until(is_copy, "the validator counts as a copy")
         return time.perf_counter() - started
 
 
