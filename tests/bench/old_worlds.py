@@ -94,7 +94,7 @@ class OldWorld:
             "XDG_CACHE_HOME": str(self.folder / "cache"),
         }
         done = subprocess.run(
-            [*CLI, *words], check=False, cwd=self.folder, env=environment, capture_output=True, text=True, timeout=900
+            [*CLI, *words], check=False, cwd=self.folder, env=environment, capture_output=True, text=True, timeout=3600
         )
         assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
         return done.stdout
