@@ -74,9 +74,8 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
         url = str(server.make_url(""))
         async with operator(url, tmp_path, name="aw-1-one") as one:
             await eventually(lambda: phase() == "Ready", what="the world")
-            watches = api.watches
             async with operator(url, tmp_path, name="aw-1-two") as two:
-                await eventually(lambda: api.watches == 2 * watches, what="the one that stands by")
+                await eventually(lambda: api.watches == 2 * len(WATCHED), what="the one that stands by")
 
                 def freeze(who: str, what: str) -> None:
                     written.append((who, what))
