@@ -19,7 +19,7 @@ def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, st
     If ``old`` is None, all properties of ``new`` are returned.
     """
     if old is not None and allows_omission(old) and new.epoch > old.epoch:
-        new = replace(new, revoked=(*old.revoked, *new.revoked))  # an omitted revocation stays in force
+        new = replace(new, revoked=(*old.revoked, *new.revoked))  # an omitted revocation still applies
     before = {} if old is None else _flatten(old)
     after = _flatten(new)
     return [

@@ -1,7 +1,7 @@
 """The revocations that earlier membership directories have listed, and that later ones omit.
 
 Up to protocol version 6, each directory repeats all revocations, so their total size is quadratic. From version 7, a
-directory may omit the revocations of its predecessor. They stay in force: every reader verifies the directories in
+directory may omit the revocations of its predecessor. They still apply: every reader verifies the directories in
 order, collects the omitted entries, and refuses a directory that trusts one of their keys.
 """
 

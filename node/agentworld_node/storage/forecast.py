@@ -1,7 +1,7 @@
 """Forecast when a node runs out of space, from samples of its size. This module reads no clock and no file.
 
 Only the time in which a node follows the world counts. While it catches up or fetches old history, it grows much
-faster than the world does, and that ends by itself. The rate is the higher one of the last hour and the last day, so a
+faster than the world does, but only temporarily. The rate is the higher one of the last hour and the last day, so a
 new load shows quickly, and a quiet night does not hide the load of the day.
 """
 
