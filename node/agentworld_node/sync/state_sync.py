@@ -17,8 +17,10 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Collection, Sequence
+from contextlib import aclosing
 from typing import Annotated
 
+from agentworld_client.audit.checkpoint import snapshot_heights
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_core.backoff import Backoff
@@ -26,7 +28,6 @@ from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_IDS
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, StateMismatch
-from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import ChainState
@@ -211,19 +212,9 @@ class StateSync:
 
     async def _parse_offer(self, _peer_id: str, response: bytes) -> _Offer:
         """Decode and verify a peer's snapshot offer, before any large blobs are fetched for it."""
-        return await self._verify_offer(await asyncio.to_thread(decode, SnapshotOffer, response, limit=MAX_OFFER_BYTES))
-
-    async def _verify_offer(self, offer: SnapshotOffer) -> _Offer:
-        """Verify an offer's membership directories and commit certificate, and return its block and directories."""
-        block = offer.bundle.block
+        offer = await asyncio.to_thread(decode, SnapshotOffer, response, limit=MAX_OFFER_BYTES)
         directories = await self.directories(offer.directories)
-        if not 1 <= block.directory_epoch <= len(directories):
-            raise StateMismatch(
-                "is not one of the offered membership directories", field="directory_epoch", value=block.directory_epoch
-            )
-        await asyncio.to_thread(check_standalone, offer.bundle, directories[block.directory_epoch - 1])
-        if block.snapshot_ref is None:
-            raise StateMismatch("the block has no snapshot", field="snapshot_ref", value=block.height)
+        await asyncio.to_thread(_check_snapshot_block, offer.bundle, directories)
         return offer.bundle, directories
 
     async def start_from_bucket(self, source: BucketSource) -> bool:
@@ -232,27 +223,30 @@ class StateSync:
         Returns False if the bucket has no snapshot.
         """
         tip, interval = await source.tip(), self.ledger.genesis.parameters.snapshot_interval
-        height = 0 if tip is None else await source.snapshot_before(tip.height)
-        if not height:
-            return False
-        later_directories = (await source.directories())[1:]
-        directory_ids, step = tuple[str, ...](), interval
-        for start in range(0, len(later_directories), MAX_IDS):
-            blobs = [encode(item) for item in later_directories[start : start + MAX_IDS]]
-            await self.ledger.store_blobs(blobs)  # so that they are not downloaded a second time
-            directory_ids += tuple(map(content_id, blobs))
-        while True:
-            try:
-                offer = SnapshotOffer(await source.block(height), directory_ids)
-                bundle, directories = await self._verify_offer(offer)
-                await self._download_snapshot(source, str(bundle.block.snapshot_ref))
-                return await self._start_from(bundle, directories)
-            except AgentWorldError as error:
-                # The step grows, because many snapshots may share a damaged chunk.
-                if self.ledger.failure is not None or not (earlier := await source.snapshot_before(height - step)):
-                    raise
-                log.warning("trying an earlier snapshot than that of block %d in the bucket: %s", height, error)
-                height, step = earlier, 2 * (height - earlier)
+        directories, failure = list[Directory](), None
+        async with aclosing(snapshot_heights(source, tip.height if tip else 0, interval=interval)) as heights:
+            async for height in heights:
+                directories = directories or await self._copy_directories(source)
+                try:
+                    bundle = await source.block(height)
+                    await asyncio.to_thread(_check_snapshot_block, bundle, directories)
+                    await self._download_snapshot(source, str(bundle.block.snapshot_ref))
+                    return await self._start_from(bundle, directories)
+                except AgentWorldError as error:
+                    if self.ledger.failure is not None:
+                        raise
+                    log.warning("failed to use the bucket's snapshot at height %d: %s", height, error)
+                    failure = error
+        if failure is not None:
+            raise failure
+        return False
+
+    async def _copy_directories(self, source: BucketSource) -> list[Directory]:
+        """Store and return the bucket's membership directories, which the source has verified from the genesis on."""
+        directories = list(await source.directories())
+        for start in range(1, len(directories), MAX_IDS):
+            await self.ledger.store_blobs([encode(item) for item in directories[start : start + MAX_IDS]])
+        return directories
 
     async def _download_snapshot(self, source: BucketSource, reference: str) -> None:
         """Store a snapshot from the bucket. Through ``content``, a damaged chunk would suspend all further reads."""
@@ -404,3 +398,15 @@ class StateSync:
             raise NotFound("this node has no snapshot at or above this height", field="from_height", value=lowest)
         carried = create_log_start(chain).directories
         return encode(SnapshotOffer(bundle, tuple(item.content_hash for item in carried)))
+
+
+def _check_snapshot_block(bundle: BlockBundle, directories: Sequence[Directory]) -> None:
+    """Raise an AgentWorldError unless the block has a snapshot, and is certified under one of the directories."""
+    block = bundle.block
+    if not 1 <= block.directory_epoch <= len(directories):
+        raise StateMismatch(
+            "is not one of the offered membership directories", field="directory_epoch", value=block.directory_epoch
+        )
+    check_standalone(bundle, directories[block.directory_epoch - 1])
+    if block.snapshot_ref is None:
+        raise StateMismatch("the block has no snapshot", field="snapshot_ref", value=block.height)
