@@ -62,6 +62,11 @@ class Persistence:
         self._checkpoint_task: asyncio.Future[None] | None = None
 
     @property
+    def is_checkpoint_due(self) -> bool:
+        """Whether the WAL has reached its limit, which is lower on a volume with little free space."""
+        return self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes)
+
+    @property
     def write_problem(self) -> WriteProblem | None:
         """The reason why the node temporarily accepts no new work, or None if it does accept work."""
         if self.full and self._is_at_limit:
@@ -146,8 +151,7 @@ class Persistence:
             if name := self._locked_files.pop(this_write, None):
                 log.info("no longer waiting for the lock on %s", name)
         self.update_full_flag()
-        is_due = self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes)
-        if is_due and (self._checkpoint_task is None or self._checkpoint_task.done()):
+        if self.is_checkpoint_due and (self._checkpoint_task is None or self._checkpoint_task.done()):
             self._checkpoint_task = asyncio.ensure_future(self._run_checkpoint())
 
     async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:

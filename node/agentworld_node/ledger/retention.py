@@ -28,7 +28,7 @@ from agentworld_node.ledger.blocks import (
     stored_manifest,
 )
 from agentworld_node.ledger.kept_snapshots import KeptSnapshots
-from agentworld_node.ledger.persistence import CHECKPOINT_BYTES, Persistence
+from agentworld_node.ledger.persistence import Persistence
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.world_file import BlockRow, WorldFile
 
@@ -165,7 +165,7 @@ class Retention:
                 self.kept.mark_examined(height)
             if manifest is not None or height in expired:
                 world.put_snapshot(height, complete=False)
-            if world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self._persistence.space.max_wal_bytes):
+            if self._persistence.is_checkpoint_due:
                 world.checkpoint()
 
     def _drop_snapshots(self) -> None:
@@ -179,7 +179,7 @@ class Retention:
             unused = [blob for blob in reversed(self._snapshot_blobs_at(height)) if blob not in needed]
             for start in range(0, len(unused), DELETE_BATCH_BLOBS):
                 world.delete(unused[start : start + DELETE_BATCH_BLOBS])
-                if world.uncheckpointed_bytes > CHECKPOINT_BYTES:  # otherwise the WAL grows by more than is freed
+                if self._persistence.is_checkpoint_due:  # otherwise the WAL grows by more than is freed
                     world.checkpoint()
             world.delete_snapshot_row(height)
 
