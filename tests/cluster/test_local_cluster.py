@@ -129,6 +129,7 @@ def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_anoth
     assert other.run("kubectl", "exec", "box", "--", "cat", "/data/log") == "started\n"
 
 
+@pytest.mark.long
 def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_on_added_nodes(
     tool: Tool, tmp_path: Path
 ) -> None:

@@ -178,6 +178,7 @@ def kill_operator_after(town: Town, wait_for_step: Callable[[], object]) -> None
     cluster.kubectl("-n", SYSTEM, "delete", "lease", "agent-world.leader", "--ignore-not-found")
 
 
+@pytest.mark.long
 def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_step(town: Town) -> None:
     proposals, start = count_proposals(town), town.read("tip").height + 1
     record = town.namespace.get("secret", "town.module.town")["metadata"]

@@ -11,7 +11,8 @@ from tests.integration.blackbox import isolation
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("away_seconds", [0, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.long  # e2e/test_parties.py founds a world, and admits and removes a party
+@pytest.mark.parametrize("away_seconds", [0, 1])
 def test_parties_found_a_world_admit_a_new_party_and_expel_an_equivocator(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, away_seconds: int
 ) -> None:

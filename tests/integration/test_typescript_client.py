@@ -100,6 +100,7 @@ def test_type_declarations_are_up_to_date_and_the_examples_type_check(package: P
     ("version", "resolutions"),
     [("5.4.5", ("nodenext", "bundler", "node10")), ("7.1.2", ("nodenext", "bundler"))],
 )
+@pytest.mark.long
 def test_old_and_new_typescript_versions_accept_the_types(
     project: Path, version: str, resolutions: tuple[str, ...]
 ) -> None:

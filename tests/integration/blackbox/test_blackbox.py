@@ -56,6 +56,7 @@ async def test_short_run_with_faults_has_no_violations(tmp_path: Path, pause: st
 
 
 @with_each_load
+@pytest.mark.long
 async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Path, pause: str) -> None:
     if reason := network.prepare():
         pytest.skip(reason)

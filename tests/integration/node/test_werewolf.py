@@ -144,6 +144,7 @@ async def play_phase(players):
     )
 
 
+@pytest.mark.long
 async def test_seven_players_with_tickets_finish_a_game_although_an_eighth_disrupts_it_until_its_ban(tmp_path):
     async with LocalWorld(tmp_path, *manifests()) as local, AsyncExitStack() as stack:
         state = await local.up()

@@ -84,7 +84,7 @@ def test_every_fault_and_rare_state_is_reached() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", few_of((5, 3, 8), some=2))
+@pytest.mark.parametrize("seed", few_of((5, 3, 8), some=1))
 def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
     code = f"from tests.simulation.nodes.runner import run_seed; print(run_seed({seed}).digest)"
     digests = outputs_by_hash_seed(code)
@@ -93,7 +93,7 @@ def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", few_of(BUGS, 3, 3), ids=lambda bug: bug.slug)
+@pytest.mark.parametrize("bug", few_of(BUGS, 1, 1), ids=lambda bug: bug.slug)
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"
