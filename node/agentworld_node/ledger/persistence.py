@@ -119,6 +119,12 @@ class Persistence:
                 self.update_full_flag()
         return not is_short
 
+    async def release_space(self) -> None:
+        """Return unused space to a nearly full volume. Another node on it may have stopped before this one."""
+        if self.space.is_tight:
+            async with self._space_lock:
+                await self._reclaim(is_exhausted=False)
+
     async def _reclaim(self, *, is_exhausted: bool) -> None:
         try:
             await self._run_in_thread(partial(self.space.reclaim, is_exhausted=is_exhausted))

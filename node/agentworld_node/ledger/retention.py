@@ -110,6 +110,7 @@ class Retention:
         async with self._history_lock:
             await self._drop_blocks_below(self.archived + 1)
         await self._shrink()
+        await self._persistence.release_space()
 
     def retain(self, snapshots: int) -> None:
         """Set the number of snapshots to keep, and delete older ones immediately to free disk space.

@@ -68,7 +68,7 @@ class DiskSpace:
         return free + sum(map(self._size, reusable)) - self._world.used_bytes - reserve - self._margin
 
     def reclaim(self, *, is_exhausted: bool = False) -> None:
-        """Return the WALs, and as many free pages as necessary, to the file system.
+        """Return the WALs to the file system, and free pages for as long as the free space is close to the reserve.
 
         If a write has failed (``is_exhausted``), or there is no space even for this, delete the expendable files first.
         Raises StorageFull if that is not enough.
@@ -86,7 +86,7 @@ class DiskSpace:
             finally:  # each of the two can make room for the other
                 is_truncated = self._world.truncate_wal()
             # While another process reads from the WAL, shrinking would only make the WAL longer.
-            while is_truncated and self._world.free_fraction > 0 and self.is_short(with_margin=True):
+            while is_truncated and self._world.free_fraction > 0 and (self.is_short() or self.is_tight):
                 self._world.shrink(pages=SHRINK_PAGES)
                 is_truncated = self._world.truncate_wal()
         except StorageFull:

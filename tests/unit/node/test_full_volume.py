@@ -141,3 +141,18 @@ async def test_pruning_works_after_another_program_has_taken_the_last_byte(
         await filling.restart()
     await filling.enable_pruning()
     await filling.assert_resumes()
+
+
+@pytest.mark.parametrize("filling", [1], indirect=True)
+async def test_pruning_returns_its_space_to_other_nodes_on_a_nearly_full_volume(filling: FillingWorld) -> None:
+    (volume,), ledger = filling.volumes, filling.nodes[0].ledger
+    database, reserve = ledger.retention._world, VOLUME_BYTES // 8
+    stored = database.put(os.urandom(reserve // 2) for _ in range(5))
+    database.delete(stored[:1])  # too small a part for the routine shrinking
+    assert database.truncate_wal()
+    ledger.persistence.space.create_spare_file()
+    # This stops a gateway, but not the validator, which counts its spare file as free.
+    (volume / "other").write_bytes(bytes(shutil.disk_usage(volume).free - reserve * 15 // 16))
+    assert await ledger.persistence.check_space()
+    await ledger.retention.delete_archived()
+    assert shutil.disk_usage(volume).free > reserve * 5 // 4
