@@ -74,6 +74,9 @@ def build_status(
     newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocation_states(observed))
     storage = observed.storage
+    # The nodes share one disk. A gateway can stop first, and the validators then see no more growth.
+    if any(status.storage_seconds_left == 0 for status in observed.statuses.values()):
+        storage = dataclasses.replace(storage, seconds_left=0)
     restart_notes = tuple(_restart_notes(observed, fleet))
     progress = None if spec.hibernated else progress_of(observed.statuses.values(), directory)
     plan = observed.membership.plan

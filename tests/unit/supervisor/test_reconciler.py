@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +16,11 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
+from agentworld_client.status import NodeStatus
 from agentworld_core.errors import StateMismatch
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.ordering.rate import RateLimit
-from agentworld_core.planning.node_config import SETTINGS_FILE
+from agentworld_core.planning.node_config import SETTINGS_FILE, NodeConfig
 from agentworld_node.config_files import read_settings
 from agentworld_supervisor import reconciler
 from agentworld_supervisor import world_dir as home_module
@@ -462,3 +464,17 @@ async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path:
     machine.restart()
     await machine.settle()
     assert len(machine.chain.directories) > epochs
+
+
+async def test_the_disk_is_reported_as_full_if_only_the_gateway_has_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1})))
+    await machine.settle()
+    report = machine.poller._report
+
+    def with_forecast(config: NodeConfig, genesis: str) -> NodeStatus:
+        return replace(report(config, genesis), storage_seconds_left=0 if "gateway" in config.node_id else 600)
+
+    monkeypatch.setattr(machine.poller, "_report", with_forecast)
+    assert (await machine.once()).storage.seconds_left == 0
