@@ -103,7 +103,7 @@ class DataDirSource:
         if 0 < height < first:
             message = f"the data directory only has the blocks from height {first} onward"
             raise NotFound(
-                message, field="height", value=height, remedy="use a data directory that has the full history"
+                message, field="height", value=height, remedy="use --gateway, or a source that has the full history"
             )
         return self._world.block_at(height)
 
