@@ -12,6 +12,9 @@ from agentworld_core.messages import BlockBundle, Directory, Genesis
 
 __all__ = ["Tip", "WorldSource"]
 
+NOT_INDEXED = "not_indexed"
+"""The reason of a NotFound for an action that may be in blocks that the source can read, but cannot search."""
+
 
 @dataclass(frozen=True)
 class Tip:

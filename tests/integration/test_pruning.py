@@ -83,7 +83,9 @@ async def check_commands(local: LocalWorld, folder: Path, height: int) -> None:
     """Read the whole history through the gateway, which has neither the old blocks nor access to the bucket."""
     async with local.client(GATEWAY) as client:
         assert (await client.status())["first_height"] > PAGE_ROWS
-        url = client.url
+        url, (action,) = client.url, (await client.block(21)).batch.actions
+    assert (await run_json("debug", action.action_id, "--gateway", url))["height"] == 21
+    assert (await run_json("inspect", "receipt", action.action_id, "--gateway", url))["height"] == 21
     status, text = await get(url, f"/v1/events?from=1&to={height}")
     assert (status, text.count("event: block")) == (200, height)
     assert (await get(url, "/v1/state?height=21"))[0] == 200

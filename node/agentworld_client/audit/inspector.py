@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 
+from agentworld_client.audit.action_search import find_action_height
 from agentworld_client.audit.archive import archive_engine_of
 from agentworld_client.audit.checkpoint import fetch_directories, is_missing, prove_genesis
 from agentworld_client.audit.history import chain_at, state_at, walk
@@ -173,7 +174,7 @@ class Inspector:
         While the action is in the mempool, ``status`` is ``pooled`` and ``proof`` is empty.
         """
         check_hash(action_id, field="action_id")
-        height = await self._source.height_of_action(action_id)
+        height = await find_action_height(self._source, action_id)
         if height is None:
             return {"action_id": action_id, "status": "pooled", "proof": []}
         bundle = await self._fetch_verified_block(str(height))

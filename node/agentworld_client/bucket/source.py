@@ -16,7 +16,7 @@ from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.bucket.snapshot_search import find_snapshot, list_snapshots
 from agentworld_client.fetch_ahead import fetch_ahead
-from agentworld_client.source import Tip
+from agentworld_client.source import NOT_INDEXED, Tip
 from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
@@ -263,7 +263,9 @@ class BucketSource:
 
     async def height_of_action(self, action_id: str) -> int | None:
         """Raise NotFound, because a bucket has no index of actions."""
-        raise NotFound("actions cannot be looked up in a bucket", field="action_id", value=action_id)
+        raise NotFound(
+            "actions cannot be looked up in a bucket", field="action_id", value=action_id, reason=NOT_INDEXED
+        )
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""

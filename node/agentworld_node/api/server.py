@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agentworld_client.json_format import document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
+from agentworld_client.source import NOT_INDEXED
 from agentworld_core.access import Role
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
@@ -212,7 +213,9 @@ async def receipt(request: web.Request) -> web.Response:
         if old_receipt is None:
             if (first := await node.search.first_indexed()) > 1:
                 message = f"{error.message}, but the blocks before height {first} may not have been searched"
-                raise NotFound(message, field=error.field, value=error.value, remedy=error.remedy) from error
+                raise NotFound(
+                    message, field=error.field, value=error.value, remedy=error.remedy, reason=NOT_INDEXED
+                ) from error
             raise
         result = old_receipt
     fields = status_document(result)
