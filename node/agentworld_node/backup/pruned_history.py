@@ -12,7 +12,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
 from agentworld_client.bucket.layout import PAGE_ROWS
@@ -57,6 +57,15 @@ MAX_BLOBS_PER_READ = 32
 MAX_EXPECTED_BLOBS = 4096
 MAX_DAMAGED_HEIGHTS = 64
 ABANDONED_READ_SECONDS = 120.0
+
+
+@contextlib.contextmanager
+def _optional_read() -> Iterator[None]:
+    """Only log a failure to read a snapshot, because the blocks on disk lead to the same state."""
+    try:
+        yield
+    except AgentWorldError as error:
+        log.info("not using a snapshot in the bucket: %s", error.__cause__ or error.code)
 
 
 class _ResumableReads(Generic[T]):
@@ -172,16 +181,31 @@ class PrunedHistory:
         async with self._reading() as (source, _):
             return await source.snapshot_before(min(height, self.height))
 
+    async def unbuilt_snapshot_before(self, height: int) -> int:
+        """Return the height of the bucket's nearest snapshot while this node has yet to compute its own, or else 0."""
+        if self._lacks_snapshots(up_to=height):
+            with _optional_read():
+                async with self._reading() as (source, _):
+                    return await source.snapshot_before(height)
+        return 0
+
+    def _lacks_snapshots(self, *, up_to: int) -> bool:
+        """Return whether the bucket may have snapshots that the disk lacks, as after a restore or an upgrade."""
+        lowest = self.ledger.kept.next_to_build() if self.bucket.is_configured else None
+        return lowest is not None and lowest <= up_to
+
     async def blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
         """Download the first few of these blobs that the bucket has, up to about 4 MiB, and return them by content id.
 
-        The result is empty if this node has pruned nothing. Raises BucketUnavailable if the bucket fails or a blob of a
-        recently served block is damaged, and Busy if too many reads are pending.
+        The result is empty if the disk has all blocks and their snapshots. A node that has pruned raises
+        BucketUnavailable if the bucket fails or a blob of a recently served block is damaged, and Busy if too many
+        reads are pending.
         """
-        if not self.height:
-            return {}
-        wanted_ids = tuple(blob_ids[:MAX_BLOBS_PER_READ])
-        return await self._blob_reads.run(wanted_ids, lambda: self._download_blobs(wanted_ids))
+        if self.height or self._lacks_snapshots(up_to=self.ledger.height):
+            wanted_ids = tuple(blob_ids[:MAX_BLOBS_PER_READ])
+            with contextlib.nullcontext() if self.height else _optional_read():
+                return await self._blob_reads.run(wanted_ids, lambda: self._download_blobs(wanted_ids))
+        return {}
 
     async def _download_blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
         blobs = dict[str, bytes]()
@@ -195,7 +219,7 @@ class PrunedHistory:
             async for group in download_blobs(source, blob_ids, heights=self._expected_blobs):
                 for blob_id in group:
                     result = group[blob_id]
-                    if isinstance(result, NotFound) and writes_segments(self.ledger):
+                    if isinstance(result, NotFound) and self.height and writes_segments(self.ledger):
                         if is_enough():
                             break
                         result = await self._search(source, index, blob_id) or result

@@ -62,7 +62,10 @@ class SnapshotFinder:
         return height if answer is None else 0
 
     async def _find_own(self, height: int) -> int:
-        return await asyncio.to_thread(self.ledger.snapshot_before, height) or await self.pruned.snapshot_before(height)
+        found = await asyncio.to_thread(self.ledger.snapshot_before, height)
+        if found < height:
+            found = max(found, await self.pruned.unbuilt_snapshot_before(height))
+        return found or await self.pruned.snapshot_before(height)
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
         request = decode_request(

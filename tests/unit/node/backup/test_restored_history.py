@@ -9,9 +9,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from obstore.store import MemoryStore
 
+from agentworld_client.audit.checkpoint import chain_before
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import NotFound
-from agentworld_node.sync import backfill, bucket_fallback
+from agentworld_node.sync import backfill, bucket_fallback, snapshot_builder
 from tests.unit.node.backup.test_uploader import store, use, write_key  # noqa: F401 - a fixture
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld
@@ -35,11 +36,13 @@ async def test_old_damage_is_named_and_its_repair_is_noticed(
     store: MemoryStore,  # noqa: F811
     tmp_path: Path,
     layout: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(snapshot_builder.SnapshotBuilder, "complete", AsyncMock())  # it takes days in an old world
     write_key(tmp_path)
     (lost,) = await alone.start("v0")
     use(lost, tmp_path)
-    for height in (2, 7):
+    for height in (2, 4, 7):
         await grow(alone, "v0", height)
         await eventually(lambda: lost.node.bucket.height == lost.node.ledger.height, what="the upload")
     ledger = lost.node.ledger
@@ -64,6 +67,13 @@ async def test_old_damage_is_named_and_its_repair_is_noticed(
 
     await store.put_async(path, intact)
     await eventually(lambda: not node.history.blocks_left and not node.history.damage, what="the whole history")
+
+    (gateway,) = await alone.start("g0", roles=("gateway",))
+    await alone.height(8)
+    for running in (restored, gateway):
+        assert running.node.ledger.snapshot_before(4) == 0
+        async with running.client() as client:
+            assert (await chain_before(client, ledger.genesis, 4)).height == 3, "the bucket's snapshot is not used"
 
 
 async def test_a_failure_does_not_start_a_replay_from_block_1() -> None:
