@@ -117,7 +117,7 @@ async def until_running(
             raise WorldFailed(f"the world failed to start: {blocker}", remedy=remedy)
         await asyncio.sleep(POLL_SECONDS)
     raise TimedOut(
-        f"timed out waiting for the world to start; see {output_file}",
+        f"timed out waiting for the world to start; its supervisor keeps running, see {output_file}",
         remedy=None if state is None else _describe_problems(state),
     )
 
