@@ -50,17 +50,18 @@ class WorldFailed(AgentWorldError):
 
 
 class _LoadingProgress:
-    """Tracks the nodes' progress in loading or restoring their data, which extends the caller's timeout."""
+    """Tracks the nodes' progress in loading, restoring or catching up, which extends the caller's timeout."""
 
     def __init__(self, on_progress: Callable[[str], None] = lambda _line: None):
         self._on_progress = on_progress
         self._shown: dict[str, str] = {}
         self._restored_heights: dict[str, int] = {}
+        self._smallest_lags: dict[str, int] = {}
         self._snapshot_deadline = time.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
 
     def advances(self, state: WorldState) -> bool:
         """Return whether any node has made progress since the last call, and pass new progress to the callback."""
-        has_advanced = False
+        has_advanced, top = False, max((node.height for node in state.nodes), default=0)
         for node in state.nodes:
             # A node that is loading has a deadline of its own, after which it reports that it is stalled.
             if node.is_loading and node.restarts <= MAX_LOADING_RESTARTS:
@@ -74,6 +75,14 @@ class _LoadingProgress:
             elif node.regaining and node.height == 0 and time.monotonic() < self._snapshot_deadline:
                 has_advanced = True
                 self._show(node.node_id, node.message)
+            elif node.phase in ("Syncing", "Lagging") and node.height < top:
+                # The node's own lag is unknown until it has reached the epoch of the latest block.
+                lag = top - node.height
+                if lag < self._smallest_lags.setdefault(node.node_id, lag):
+                    has_advanced = True
+                    self._smallest_lags[node.node_id] = lag
+                    if lag > 1000:
+                        self._show(node.node_id, f"catching up, at least {lag - lag % 1000} blocks behind")
         return has_advanced
 
     def _show(self, node_id: str, description: str) -> None:

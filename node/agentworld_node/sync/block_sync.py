@@ -255,6 +255,11 @@ class Synchronizer:
         return self._lag.is_brief(height=self.ledger.height, now_ms=monotonic_ms(), compiled_at_ms=compiled_at_ms)
 
     @property
+    def has_peer_ahead(self) -> bool:
+        """Whether a peer claims to have later blocks. A claim from a later epoch cannot be verified yet."""
+        return any(height > self.ledger.height for height in self._claims.values())
+
+    @property
     def has_caught_up(self) -> bool:
         """Whether this node has learned a committed height from its peers, and is in sync with it."""
         return self._decided_height > 0 and self.behind() is None

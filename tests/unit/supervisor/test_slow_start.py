@@ -63,6 +63,17 @@ async def test_up_waits_for_a_node_that_is_loading_and_shows_its_progress(monkey
     assert lines == [f"aurora-0: migrating, {percent}%" for percent in (0, 10, 20)]
 
 
+async def test_up_waits_only_while_a_node_gains_on_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    def behind(height: int, top: int) -> WorldState:
+        state = state_with(phase="Syncing", height=height)
+        ahead = dataclasses.replace(state.nodes[0], node_id="aurora-1", phase="Waiting", height=top)
+        return dataclasses.replace(state, nodes=(*state.nodes, ahead))
+
+    assert await up(monkeypatch, (behind(height, 5000) for height in range(20))) == RUNNING
+    with pytest.raises(waiting.TimedOut):
+        await up(monkeypatch, (behind(height, height + 5000) for height in range(20)))
+
+
 async def test_up_waits_while_blocks_are_restored_from_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     states = (state_with(phase="Lagging", regaining=True, height=height) for height in range(20))
     assert await up(monkeypatch, (dataclasses.replace(item, conditions=(BLOCKS_LOST,)) for item in states)) == RUNNING
