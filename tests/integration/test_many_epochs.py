@@ -34,7 +34,6 @@ def add_history(world: OldWorld) -> None:
     ring = KeyRing(generations=entries, asked={item.generation: 1 for item in entries}, active_key_id=newest.key_id)
     keys = {VALIDATOR: BackedUpKey(ring, {COUNT + 1: newest})}
     folder.import_key_backup(KeyBackup(manifests=(), keys=keys, identities={}))
-    shutil.rmtree(world.world_dir / "nodes/aurora-gateway-0/data")  # so that it starts from a snapshot
 
 
 def read_status(world: OldWorld) -> NodeStatus:
