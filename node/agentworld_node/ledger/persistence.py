@@ -63,7 +63,7 @@ class Persistence:
 
     @property
     def is_checkpoint_due(self) -> bool:
-        """Whether the WAL has reached its limit, which is lower on a volume with little free space."""
+        """Whether the WAL has reached its limit, which is lower on a small volume."""
         return self._data_dir.world.uncheckpointed_bytes > min(CHECKPOINT_BYTES, self.space.max_wal_bytes)
 
     @property

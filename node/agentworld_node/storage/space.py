@@ -34,7 +34,7 @@ class DiskSpace:
         self.snapshot_bytes: Callable[[], int] = int
         """Returns the size of the next snapshot, which is stored in a single transaction."""
         self.is_tight = False
-        """Whether the last call of ``is_short`` has found the free space close to the reserve."""
+        """Whether the last check has found the free space close to the reserve."""
         self._base_reserve = MAX_RESERVE_BYTES
         self._world, self._votes, self._files = world, votes, files
         self._database = world.path.resolve()  # it may be a link to another volume
@@ -48,13 +48,10 @@ class DiskSpace:
 
     def is_short(self, *, with_margin: bool = False) -> bool:
         """Return whether less than the reserve is free. A node that has stopped needs a margin before it resumes."""
-        if (measured := self._measure()) is None:
+        # This runs before every commit, so a volume with plenty of space is recognized without a query.
+        if (measured := self._measure_if_tight()) is None:
             return False
         free, reserve = measured
-        # This runs before every commit, so a volume with plenty of space is recognized without a query.
-        self.is_tight = free - self._size(self._wal) < 2 * reserve
-        if not self.is_tight:
-            return False
         growth_at_checkpoint = max(0, self._world.total_bytes - self._size(self._database))
         needed = reserve + self._margin if with_margin else reserve
         return free + self._size(self._spare) - growth_at_checkpoint < needed
@@ -86,7 +83,7 @@ class DiskSpace:
             finally:  # each of the two can make room for the other
                 is_truncated = self._world.truncate_wal()
             # While another process reads from the WAL, shrinking would only make the WAL longer.
-            while is_truncated and self._world.free_fraction > 0 and (self.is_short() or self.is_tight):
+            while is_truncated and self._world.free_fraction > 0 and self._measure_if_tight():
                 self._world.shrink(pages=SHRINK_PAGES)
                 is_truncated = self._world.truncate_wal()
         except StorageFull:
@@ -120,6 +117,14 @@ class DiskSpace:
         self._base_reserve = min(MAX_RESERVE_BYTES, share)
         # A snapshot is on disk twice for a moment: in the WAL and in the database.
         return volume.free, self._base_reserve + min(2 * self.snapshot_bytes(), share)
+
+    def _measure_if_tight(self) -> tuple[int, int] | None:
+        """Update ``is_tight``, and return the free bytes and the reserve only if the two are close."""
+        if (measured := self._measure()) is None:
+            return None
+        free, reserve = measured
+        self.is_tight = free - self._size(self._wal) < 2 * reserve
+        return measured if self.is_tight else None
 
     def _size(self, path: Path) -> int:
         with typed_errors("measuring the data directory", path):

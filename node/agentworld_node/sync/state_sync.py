@@ -243,7 +243,7 @@ class StateSync:
 
     async def _copy_directories(self, source: BucketSource) -> list[Directory]:
         """Store and return the bucket's membership directories, which the source has verified from the genesis on."""
-        directories = list(await source.directories())
+        directories = await source.directories()
         for start in range(1, len(directories), MAX_IDS):
             await self.ledger.store_blobs([encode(item) for item in directories[start : start + MAX_IDS]])
         return directories
