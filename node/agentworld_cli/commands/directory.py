@@ -24,6 +24,7 @@ from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document
+from agentworld_client.source import read_latest_height
 from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
@@ -232,8 +233,7 @@ async def _verify_chain(
     """
     async with open_source(location, genesis_hash=genesis_hash) as source:
         verifier = Verifier(await source.genesis(), trusted_genesis=genesis_hash)
-        tip = await source.tip()
-        tip_height = 0 if tip is None else tip.height
+        tip_height = await read_latest_height(source)
         start = max(1, min(height or tip_height, tip_height))
         with progress_bar("verifying") as advance:
             report = await verifier.verify(source, start=start, up_to=height, progress=advance)

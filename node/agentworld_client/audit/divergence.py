@@ -15,7 +15,7 @@ from typing import Any
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.verifier import Results, compare_results, find_difference
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.source import WorldSource
+from agentworld_client.source import WorldSource, read_latest_height
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, StateMismatch
 from agentworld_core.ledger.block import block_hash_of
@@ -166,8 +166,7 @@ class _Prober:
 
 
 async def _common_height(one: WorldSource, other: WorldSource, up_to: int | None) -> int:
-    tips = [await source.tip() for source in (one, other)]
-    common = min(0 if tip is None else tip.height for tip in tips)
+    common = min(await read_latest_height(one), await read_latest_height(other))
     if up_to is not None and up_to > common:
         message = f"the highest height available in both sources is {common}"
         raise NotAvailable(message, field="height", value=up_to, remedy="try again later")

@@ -32,7 +32,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.json_format import document, payload_document
 from agentworld_client.query.extent import Progress, ignore_progress
 from agentworld_client.short_ids import parse_id
-from agentworld_client.source import WorldSource, is_missing
+from agentworld_client.source import WorldSource, is_missing, read_latest_height
 from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.codec import decode, decode_value
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, MalformedEncoding, NotFound
@@ -185,8 +185,7 @@ class Inspector:
         gateway cannot prove a list from its latest state, so ``proof`` is empty in that case.
         """
         if height is None and isinstance(self._source, GatewayClient):
-            tip = await self._source.tip()
-            state_height = 0 if tip is None else tip.height
+            state_height = await read_latest_height(self._source)
             entries = await self._source.state_entries(prefix, most=most, after=after, height=state_height)
             return {"height": state_height, "entries": {entry["key"]: entry["value"] for entry in entries}, "proof": []}
         state_height, tree, proof = await self._rebuild_state(height)
@@ -294,8 +293,7 @@ class Inspector:
     async def _rebuild_state(self, height: int | None) -> tuple[int, Tree, list[str]]:
         """Rebuild the state at a height, by default the latest. Return the height, the tree and the proof sentences."""
         if height is None:
-            tip = await self._source.tip()
-            height = 0 if tip is None else tip.height
+            height = await read_latest_height(self._source)
         tree = await state_at(self._source, self._genesis, height, progress=self._progress)
         return height, tree, [f"the state at height {height} was rebuilt from the journals of certified blocks"]
 
