@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from agentworld_client.util.file_locks import lock_file
-from agentworld_client.util.files import sync_directory, sync_file, write_atomically
+from agentworld_client.util.files import make_directory, sync_directory, sync_file, write_atomically
 from agentworld_client.util.own_files import describe_contents, list_own
 from agentworld_core.errors import InvalidField, Unsupported
 
@@ -257,8 +257,7 @@ def copy_rounds(source: Path, directory: Path, *, first_round: int) -> None:
 def _create_directory(directory: Path) -> None:
     if directory.is_file() or list_own(directory, r"[^.].*"):
         raise InvalidField(describe_contents(directory), field=str(directory), remedy="choose a new directory")
-    directory.mkdir(parents=True, exist_ok=True)
-    sync_directory(directory.parent)
+    make_directory(directory)
 
 
 def _encode_start(setup: dict[str, Any], options: dict[str, Any], *, first_round: int) -> bytes:

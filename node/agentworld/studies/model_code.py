@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import FunctionType
 
+from agentworld.compiled_code import hash_code, list_instructions
 from agentworld.studies.models import Model, name_of
-from agentworld.sweeps.memory import list_instructions
-from agentworld.sweeps.sources import hash_code, is_in_library
+from agentworld.sweeps.sources import is_in_library
 from agentworld_core.hashing import content_id
 
 

@@ -20,11 +20,12 @@ import itertools
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from types import CodeType, FunctionType, ModuleType, SimpleNamespace
+from collections.abc import Mapping, Sequence
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from agentworld.compiled_code import list_instructions
 from agentworld.sweeps.inputs import PATH_KINDS, UNKNOWN, Input, Inputs, find_on_disk, hash_source, hash_text
 from agentworld.sweeps.sources import MAIN_MODULES, find_spec, list_namespaces
 from agentworld.sweeps.values import CACHED_FUNCTION, Hasher
@@ -232,11 +233,3 @@ def _list_cached(function: Any) -> list[object]:
     # A bounded cache lists its entries one by one, and has a dict of internal links to them.
     values = [next(iter(part.values()), None) if type(part) is dict else None for part in parts]
     return [part for part, value in zip(parts, values, strict=True) if type(value).__name__ != "_lru_list_elem"]
-
-
-def list_instructions(code: CodeType) -> Iterator[dis.Instruction]:
-    """Yield the instructions of compiled code, including those of nested functions."""
-    yield from (step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG")
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from list_instructions(constant)

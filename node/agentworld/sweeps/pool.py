@@ -16,14 +16,14 @@ import subprocess
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor, Executor, Future, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
 from multiprocessing.connection import Connection
+from multiprocessing.pool import ExceptionWithTraceback  # type: ignore[attr-defined]
 from multiprocessing.reduction import ForkingPickler
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 MAX_ATTEMPTS = 3
 _EXIT_SECONDS = 10.0
@@ -55,19 +55,9 @@ class WorkerLost(BrokenProcessPool):
     """Every worker that tried one particular run has died. The pool still works."""
 
 
-class WorkerTraceback(Exception):
-    """The cause of a worker's error. It has the text of the traceback, which pickling drops."""
-
-
 def is_pool_failure(error: BaseException) -> bool:
     """Return whether an error concerns a whole executor, so that it must not be attributed to a run."""
     return isinstance(error, BrokenExecutor) and not isinstance(error, WorkerLost)
-
-
-class _Reply(NamedTuple):
-    value: Any = None
-    error: BaseException | None = None
-    traceback: str = ""
 
 
 class _Worker:
@@ -170,7 +160,10 @@ class WorkerPool(Executor):
             if worker.has_confirmed:
                 self._has_started_a_task = True
             if reply is not None:
-                return _unpack(reply)
+                value, error = pickle.loads(reply)  # noqa: S301 - from our own worker
+                if error is not None:
+                    raise error
+                return value
             status = self._discard(worker)
             if worker.has_confirmed:
                 losses += 1
@@ -217,13 +210,6 @@ def _describe_loss(status: int | None) -> str:
     return f"the worker process died in all {MAX_ATTEMPTS} attempts at one run, the last time with {cause}; {remedy}"
 
 
-def _unpack(message: bytes) -> Any:
-    reply: _Reply = pickle.loads(message)  # noqa: S301 - from our own worker
-    if reply.error is not None:
-        raise reply.error from WorkerTraceback(f"\n{reply.traceback}")
-    return reply.value
-
-
 def _serve(connection: Connection) -> None:
     """Perform tasks in a worker, until the parent closes the pipe."""
     if os.name == "posix":  # a child of the model would keep the pipe open, and so hide the death of this process
@@ -234,21 +220,19 @@ def _serve(connection: Connection) -> None:
             connection.send_bytes(_answer(connection.recv_bytes(), connection))
 
 
-def _answer(task: bytes, connection: Connection) -> bytes:
+def _answer(task: bytes, connection: Connection) -> memoryview:
+    """Return the pickled pair of a task's value and its error."""
     try:
         function = pickle.loads(task)  # noqa: S301 - from our own parent
     except Exception as error:  # noqa: BLE001 - importing the model may raise anything
         cause = f"The import failed with {type(error).__name__}: {error}"
         remedy = "If a file was edited during the sweep, start the sweep again."
-        return _pack_error(BrokenProcessPool(f"{_CANNOT_START}\n{cause}\n{remedy}"))
+        failure = BrokenProcessPool(f"{_CANNOT_START}\n{cause}\n{remedy}")
+        return ForkingPickler.dumps((None, ExceptionWithTraceback(failure, error.__traceback__)))
     connection.send_bytes(b"")
     try:
-        return bytes(ForkingPickler.dumps(_Reply(function())))
+        return ForkingPickler.dumps((function(), None))
     except SystemExit:
         raise  # in the parent, it would end the program without naming the run, perhaps with the status 0
     except BaseException as error:  # noqa: BLE001 - the parent raises it
-        return _pack_error(error)
-
-
-def _pack_error(error: BaseException) -> bytes:
-    return bytes(ForkingPickler.dumps(_Reply(error=error, traceback=traceback.format_exc())))
+        return ForkingPickler.dumps((None, ExceptionWithTraceback(error, error.__traceback__)))

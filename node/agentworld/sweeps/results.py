@@ -27,7 +27,7 @@ from agentworld.sweeps.recording import Execution, Usage
 from agentworld.sweeps.repetition import Checker
 from agentworld.sweeps.runs import Result
 from agentworld.sweeps.versions import Versions
-from agentworld_client.util.files import sync_directory, write_atomically
+from agentworld_client.util.files import make_directory, write_atomically
 from agentworld_client.util.os_errors import system_refused
 
 _HEADER = b"agent-world run 2\n"
@@ -59,10 +59,7 @@ class ResultDirectory:
         self._directory = directory.expanduser().absolute()  # a model may change the working directory
         self._generation, self._shared_inputs = 0, dict[str, Inputs]()
         try:
-            created = [path for path in (self._directory, *self._directory.parents) if not path.exists()]
-            self._directory.mkdir(parents=True, exist_ok=True)
-            for path in created:
-                sync_directory(path.parent)
+            make_directory(self._directory)
         except OSError as error:
             raise system_refused(error, "cannot create the directory for results", path=directory) from error
 

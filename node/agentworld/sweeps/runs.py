@@ -57,17 +57,19 @@ class Runner:
             if self._executor is None:
                 future.set_result(_perform(self._model, run, self._recorder))
             else:
-                task = _Task(
-                    token=uuid.uuid4().hex,
-                    model=self._model,
-                    run=run,
+                # Dask would interpret lists and tuples among the arguments of submit as tasks. It would also reuse the
+                # result of a task with equal arguments, although the rule files may have changed since.
+                task = functools.partial(
+                    _perform_task,
+                    self._model,
+                    run,
                     files=dict(self._files_to_send),
                     directory=self._recorder.directory if self._is_local else None,
                     sweep=self._recorder.sweep,
                     is_in_process_pool=self._is_in_process_pool,
+                    _unique=uuid.uuid4().hex,
                 )
-                # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
-                future = self._executor.submit(functools.partial(_perform_task, task))
+                future = self._executor.submit(task)
         except Exception as error:  # noqa: BLE001 - collect yields it
             future.set_exception(error)
         self._pending[number] = future, run, set(self._files_to_send)
@@ -125,51 +127,38 @@ class Runner:
         return self._versions.admit(usage)
 
 
-class _Task(NamedTuple):
-    """A run for an executor.
-
-    The token makes each task unique. Dask reuses the result of an earlier task with equal arguments, although the rule
-    files may have changed since. ``directory`` is the caller's working directory, if the worker shares it.
-    """
-
-    token: str
-    model: Callable[..., Any]
-    run: dict[str, Any]
-    files: Mapping[str, RuleFile]
-    directory: str | None
-    sweep: str
-    is_in_process_pool: bool
-
-
-def _perform_task(task: _Task) -> Result | Exception:
+def _perform_task(
+    model: Callable[..., Any],
+    run: dict[str, Any],
+    *,
+    files: Mapping[str, RuleFile],
+    directory: str | None,
+    sweep: str,
+    is_in_process_pool: bool,
+    _unique: str,
+) -> Result | Exception:
+    """Perform a run for an executor. ``directory`` is the caller's working directory, if the worker shares it."""
     try:
         with untracked():
-            recorder = find_recorder(task.sweep, task.model, directory=task.directory)
-            recorder.receive(task.files, task.run)
-        result = run_cancelable(lambda: _perform(task.model, task.run, recorder), recorder.canceled)
+            recorder = find_recorder(sweep, model, directory=directory)
+            recorder.receive(files, run)
+        return run_cancelable(lambda: _perform(model, run, recorder), recorder.canceled)
     except Exception as error:
-        if task.directory is None and _is_missing_rule_file(error):
+        if directory is None and _is_missing_rule_file(error):
             return error  # Dask would log a raised error as a failure, although the caller usually sends the file
-        # An error that the caller cannot unpickle breaks a process pool, and with it all other runs.
-        if task.is_in_process_pool and not _survives_pickling(error):
+        try:  # An error that the caller cannot unpickle breaks a process pool, and with it all other runs.
+            if is_in_process_pool:
+                pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data
+        except Exception:  # noqa: BLE001 - the constructor of the error may raise anything
             substitute = RuntimeError(f"{type(error).__name__}: {error}")
             vars(substitute).update({name: vars(error)[name] for name in ("__notes__", _USAGE) if name in vars(error)})
             raise substitute from error
         raise
-    return result
 
 
 def _is_missing_rule_file(error: Exception) -> bool:
     inputs = vars(error).get(_USAGE, Usage()).inputs
     return isinstance(error, InvalidField) and any(item[0] == "rules" and inputs[item] is None for item in inputs)
-
-
-def _survives_pickling(error: Exception) -> bool:
-    try:
-        pickle.loads(pickle.dumps(error))  # noqa: S301 - our own data
-    except Exception:  # noqa: BLE001 - the constructor of the error may raise anything
-        return False
-    return True
 
 
 def _perform(model: Callable[..., Any], run: dict[str, Any], recorder: Recorder) -> Result:

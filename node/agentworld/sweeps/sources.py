@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import hashlib
 import importlib.metadata
 import importlib.util
 import os
@@ -14,7 +13,7 @@ import sysconfig
 from collections.abc import Mapping
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from types import CodeType, ModuleType
+from types import ModuleType
 from typing import Any
 
 from agentworld.sweeps.inputs import Inputs, hash_file, hash_source
@@ -132,20 +131,3 @@ def _read_version(metadata: list[Path]) -> str:
     distributions = map(importlib.metadata.Distribution.at, metadata)
     texts = [found.read_text("METADATA") or found.read_text("PKG-INFO") or "" for found in distributions]
     return " ".join(version for text in texts for version in re.findall(r"(?m)^Version: (.*)", text)[:1])
-
-
-def hash_code(code: CodeType) -> str:
-    """Return the hash of compiled code, without its file name and line numbers, which change in a notebook."""
-    return hashlib.sha256(_describe_constant(code).encode()).hexdigest()
-
-
-def _describe_constant(value: object) -> str:
-    if isinstance(value, CodeType):
-        arguments = value.co_argcount, value.co_posonlyargcount, value.co_kwonlyargcount, value.co_flags
-        names = value.co_name, value.co_names, value.co_varnames, value.co_freevars, value.co_cellvars
-        return f"code{_describe_constant((arguments, names, value.co_code, value.co_exceptiontable, value.co_consts))}"
-    if isinstance(value, tuple):
-        return f"({','.join(map(_describe_constant, value))})"
-    if isinstance(value, frozenset):  # its own order differs between processes
-        return f"{{{','.join(sorted(map(_describe_constant, value)))}}}"
-    return ascii(value)

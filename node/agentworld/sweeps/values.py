@@ -23,8 +23,9 @@ from pathlib import PurePath
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, cast
 
+from agentworld.compiled_code import hash_code
 from agentworld.modules import ScriptSource
-from agentworld.sweeps.sources import hash_code, is_installed
+from agentworld.sweeps.sources import is_installed
 from agentworld.world import World
 from agentworld_core.dataclass import dataclass
 
@@ -142,7 +143,7 @@ class _Walk:
     def _take_apart(self, value: Any) -> Sequence[object]:
         """Return the values that determine an object. Raises TypeError if it has hidden state, as a socket does."""
         if isinstance(value, World):
-            return type(value), _describe_world(value)
+            return type(value), value._identify()  # noqa: SLF001
         if isinstance(value, ScriptSource):
             return ScriptSource, value.path.name, value.source, sorted(value.imports.items())
         if isinstance(value, _DESCRIPTORS):
@@ -211,17 +212,3 @@ class _Walk:
             return module_name, value.__qualname__
         name = getattr(value, "__name__", "")
         return (module_name, name) if getattr(module, "__dict__", {}).get(name) is value else None
-
-
-def _describe_world(world: World) -> tuple[object, ...]:
-    """Return the settings, rules, history and state of a world, without its caches and the paths of its files."""
-    # A fork builds the postponed modules of its parent, whose key must be the same before and after that.
-    world._build_postponed()  # noqa: SLF001
-    inner = vars(world)
-    chain = inner["_chain"]
-    settings = [inner[name] for name in ("_seed", "_native", "_fast", "_record")]
-    scripts = [script.code for _, script in sorted(inner["_scripts"].items())]
-    # The blocks of a fast world have no hashes.
-    history = [events for _, events, _ in chain.blocks] if inner["_fast"] else chain.state.block_hash
-    position = world.steps, world.height, world.time_ms
-    return settings, chain.reporter.strict, scripts, chain.state.genesis_hash, history, position, chain.state.state_root

@@ -81,6 +81,14 @@ def sync_file(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
+def make_directory(folder: Path) -> None:
+    """Create a directory and its missing parents, so that they survive a power failure. Raise OSError."""
+    created = [path for path in (folder, *folder.parents) if not path.exists()]
+    folder.mkdir(parents=True, exist_ok=True)
+    for path in created:
+        sync_directory(path.parent)
+
+
 def sync_directory(folder: Path) -> None:
     """Flush a directory's entries to stable storage, which syncing its files does not do. Raise OSError."""
     if not hasattr(os, "O_DIRECTORY"):
