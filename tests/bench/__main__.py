@@ -38,13 +38,14 @@ from tests.bench import (
     study,
     tls,
     town,
+    town_release,
     wan,
 )
 from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
 # Each subject gets an empty directory on the disk under test, and whether this is a quick run.
 SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
-    "town": town.measure_town,
+    "town": town_release.measure_town,
     "memory": town.measure_memory,
     "metering": town.compare_with_engine_meter,
     "cometbft": consensus.compare_with_cometbft,

@@ -7,6 +7,7 @@ that the earlier release has too. It stays connected between loads, and takes th
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import select
 import subprocess
@@ -27,10 +28,19 @@ TIMEOUT_SECONDS = 300
 
 
 class AgentProcess:
-    """Starts the process. With ``tokens``, each agent has a client of its own, and otherwise all share one."""
+    """Starts the process.
+
+    With ``tokens``, each agent has a client of its own, and they go to ``urls`` in turn. Otherwise all share one.
+    """
 
     def __init__(
-        self, url: str, names: Sequence[str], *, tokens: Sequence[str], ca_file: Path | None, code: Sequence[Path]
+        self,
+        urls: Sequence[str],
+        names: Sequence[str],
+        *,
+        tokens: Sequence[str],
+        ca_file: Path | None,
+        code: Sequence[Path],
     ):
         self._process = subprocess.Popen(
             [sys.executable, "-m", __name__],
@@ -40,7 +50,7 @@ class AgentProcess:
             stdout=subprocess.PIPE,
         )
         self.pid = self._process.pid
-        self._settings = {"url": url, "names": names, "tokens": tokens, "ca_file": ca_file and str(ca_file)}
+        self._settings = {"urls": urls, "names": names, "tokens": tokens, "ca_file": ca_file and str(ca_file)}
 
     def register(self) -> dict[str, Any]:
         """Connect and register the agents. Return the same report as ``move``."""
@@ -84,17 +94,17 @@ async def _act(agents: Sequence[ConnectedAgent], actions: Sequence[tuple[str, di
     print(json.dumps({"seconds": seconds, "cpu_seconds": cpu_used, "ids": ids, "latencies": latencies}), flush=True)
 
 
-async def _serve(url: str, names: list[str], *, tokens: list[str], ca_file: str | None) -> None:
+async def _serve(urls: list[str], names: list[str], *, tokens: list[str], ca_file: str | None) -> None:
     async with AsyncExitStack() as stack:
         if tokens:
             keys = (Ed25519Signer(digest(name.encode())) for name in names)
             clients = (
                 connect(url, key=key, token=token, ca_file=ca_file, agent=name)
-                for name, key, token in zip(names, keys, tokens, strict=True)
+                for name, key, token, url in zip(names, keys, tokens, itertools.cycle(urls), strict=False)
             )
             agents = [await stack.enter_async_context(client) for client in clients]
         else:
-            agents = await stack.enter_async_context(connect(url, key=Ed25519Signer(bytes(32)), agents=names))
+            agents = await stack.enter_async_context(connect(urls[0], key=Ed25519Signer(bytes(32)), agents=names))
         await _act(agents, [("agent.register", {"position": [0, 0]})])
         # The event loop keeps running between loads, so that the clients answer the server's pings.
         while line := await asyncio.to_thread(sys.stdin.readline):

@@ -13,7 +13,7 @@ EARLIER_RELEASE = re.compile(r"agent-world \d")
 INTERNAL_ROW = re.compile(
     r"^\| `metering`"
     r"|\| Overhead: "
-    r"|^\| `release`.*( a steady |a client for each agent)"
+    r"|^\| `release`.* a steady "
     r"|^\| `wan`.*: (bytes sent|leader changes|failed rounds)"
     r"|^\| `fleet`.*( 20 living Worlds|lost Leases|oldest height)"
     r"|^\| `backup`.*: ([A-Z]+ requests|requests of the hourly scans|first start|CPU used)"

@@ -30,7 +30,8 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     ``act`` five times in a row, all at one follower.
 
     The same agents also use a protected world of the current version, where each has its own client, TLS connection and
-    ticket. It is compared with the open world, both with the shared client and with a client for each agent.
+    ticket. It is compared with the open world, in which each agent has its own client too. In both, the agents are
+    spread over all validators.
     """
     rounds, population, steps = (2, 20, 1) if quick else (7, 1_000, 5)
     options = {
@@ -76,17 +77,18 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
         compare_cpu_time(steady[OURS], steady[RELEASE], case=f"{quiet}: CPU time per action", goal=2.0, **shared),
         compare_latency(steady[OURS], steady[RELEASE], case=f"{quiet}: p50 latency", goal=1.0, **shared),
         compare_rates(acting[OURS], acting[RELEASE], case=busy, goal=2.4, **shared),
-        compare_rates(acting[PROTECTED], acting[OURS], peer="an open world", goal=0.85, **protected),
-        compare_rates(acting[PROTECTED], acting[SEPARATE], peer=f"an open world with {SEPARATE}", **protected),
+        compare_rates(
+            acting[PROTECTED], acting[SEPARATE], peer=f"an open world with {SEPARATE}", goal=0.85, **protected
+        ),
         report_overhead("release", "the two idle worlds and their agents", cores=idle.cores),
     ]
 
 
 def start_agents(stack: ExitStack, world: Validators, names: Sequence[str], *, shares_client: bool) -> AgentProcess:
-    """Register agents at a follower, as the leader would save their gossip. The stack stops their process."""
+    """Register agents. A shared client uses a follower, as the leader would save its gossip. The stack stops them."""
     is_protected = world.credentials.tls is not None
     process = AgentProcess(
-        world.follower_url(),
+        [world.follower_url()] if shares_client else world.urls,
         names,
         tokens=[] if shares_client else [issue_ticket(name) if is_protected else "" for name in names],
         ca_file=world.material.folder / "ca.crt" if is_protected else None,

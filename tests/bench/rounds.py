@@ -70,8 +70,10 @@ def report_overhead(subject: str, name: str, *, cores: float) -> Result:
     return Result(id=subject, case=f"Overhead: {name}", ours=percent, unit="% of all cores")
 
 
-def compare_rates(ours: Sequence[LoadRun], theirs: Sequence[LoadRun], **fields: Any) -> Result:
-    return _compare(ours, theirs, figure=lambda run: run.rate, quantity=RATE, unit="actions/s", **fields)
+def compare_rates(
+    ours: Sequence[LoadRun], theirs: Sequence[LoadRun], *, unit: str = "actions/s", **fields: Any
+) -> Result:
+    return _compare(ours, theirs, figure=lambda run: run.rate, quantity=RATE, unit=unit, **fields)
 
 
 def compare_cpu_time(ours: Sequence[LoadRun], theirs: Sequence[LoadRun], **fields: Any) -> Result:

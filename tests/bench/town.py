@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import statistics
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -20,7 +19,7 @@ from tests.bench.release_peer import prepare_release
 from tests.bench.report import ROOT, Result
 from tests.bench.rounds import alternate, compare_cpu_time
 from tests.bench.validators import Validators
-from tests.bench.workloads import TOWN_SETUP, town_actions
+from tests.bench.workloads import MIXED_HABITS, MIXED_REFUSALS, TOWN_HABITS, TOWN_SETUP, town_actions
 
 POPULATION, QUICK_POPULATION = 10_000, 200
 STEADY_LOAD = {"per_request": 10, "in_flight": 64, "rate": 1_000}
@@ -48,11 +47,24 @@ def running_town(
     code: Sequence[Path] = (),
     parameters: Parameters = NEW_WORLD,
     settings: dict[str, object] | None = None,
+    python: Path = Path(sys.executable),
+    mixed: bool = False,
 ) -> Iterator[Validators]:
-    """Run the town with this checkout, or with the release in the directories ``code``."""
-    modules = [build_module(ROOT / "examples/town/town.py", code=code)]
-    actions = town_actions(population)
-    world = Validators(folder, count=validators, actions=actions, modules=modules, code=code, parameters=parameters)
+    """Run the town with this checkout, or with the release in the directories ``code``.
+
+    A ``mixed`` town has a seed and the module guild.py, and its agents have ``MIXED_HABITS``.
+    """
+    sources = [Path(__file__).with_name("guild.py")] if mixed else []
+    world = Validators(
+        folder,
+        count=validators,
+        actions=town_actions(population, MIXED_HABITS if mixed else TOWN_HABITS),
+        refused_kinds=MIXED_REFUSALS if mixed else (),
+        modules=[build_module(source, code=code) for source in (*sources, ROOT / "examples/town/town.py")],
+        code=code,
+        parameters=replace(parameters, random_seed="mixed") if mixed else parameters,
+        python=python,
+    )
     if settings:
         world.material.write_settings(settings)
     with world:
@@ -84,30 +96,23 @@ def compare_with_engine_meter(work_dir: Path, quick: bool) -> list[Result]:
     return [compare_cpu_time(*runs.values(), id="metering", case=case, peer=ENGINE_METER_RELEASE, goal=1 / 1.05)]
 
 
-def measure_town(work_dir: Path, quick: bool) -> list[Result]:
-    """Measure CPU, latency and disk of one validator at a steady rate, and the highest rate of four validators.
+def measure_one_validator(work_dir: Path, quick: bool) -> list[Result]:
+    """Measure CPU, latency and disk of one validator at a steady rate.
 
     10,000 agents work, sell, buy and talk. One validator gets 1,000 actions a second for 90 s, ten in a request, and
-    the result names the rate that it achieved. Disk is the growth of its database, snapshots included. Four validators
-    then get five bursts of 10,000 actions, and the median rate counts.
+    the result names the rate that it achieved. Disk is the growth of its database, snapshots included.
     """
-    population, steady_actions, rounds = (QUICK_POPULATION, QUICK_POPULATION, 1) if quick else (POPULATION, 90_000, 5)
+    population, steady_actions = (QUICK_POPULATION, QUICK_POPULATION) if quick else (POPULATION, 90_000)
     with running_town(work_dir / "one", validators=1, population=population) as world:
         bytes_before = world.stored_bytes()
         steady = world.load(steady_actions, **STEADY_LOAD)
         bytes_per_action = (world.stored_bytes() - bytes_before) / steady.committed
         world.verify()
-    with running_town(work_dir / "four", validators=4, population=population) as world:
-        highest_rate = statistics.median(world.load(population).rate for _ in range(rounds))
-        world.verify()
-    town = f"Town of {population:,} agents"
-    one = f"{town}, 1 validator, {steady.rate:,.0f} actions/s"
-    four = f"{town}, 4 validators"
+    one = f"Town of {population:,} agents, 1 validator, {steady.rate:,.0f} actions/s"
     return [
         Result(id="town", case=f"{one}: CPU", ours=steady.cpu_seconds / steady.seconds, unit="cores"),
         Result(id="town", case=f"{one}: p99 latency", ours=steady.latency(0.99), unit="s"),
         Result(id="town", case=f"{one}: disk per action", ours=bytes_per_action, unit="bytes"),
-        Result(id="town", case=f"{four}: highest rate", ours=highest_rate, unit="actions/s", headline=True),
     ]
 
 

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -42,6 +42,8 @@ WAIT_QUERY = "wait=committed&timeout_s=120"
 class Validators:
     """A world that runs inside a ``with`` block. Its loads take their actions from ``actions``.
 
+    The rules must refuse the actions of the ``refused_kinds``, and accept all others.
+
     If it is ``protected``, clients need TLS and a token, which are in ``credentials``. With ``tickets``, it also
     accepts those of ``issue_ticket``. The nodes import their packages from the directories ``code``, if given.
 
@@ -55,6 +57,7 @@ class Validators:
         *,
         count: int,
         actions: Iterable[ActionEnvelope] = (),
+        refused_kinds: Collection[str] = (),
         parameters: Parameters = NEW_WORLD,
         modules: Sequence[GenesisModule] = (),
         protected: bool = False,
@@ -82,6 +85,7 @@ class Validators:
         self.code = code
         self._python = python
         self._actions = iter(actions)
+        self._refused_kinds, self._refusals = refused_kinds, 0
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         # The sum of the hashes of all ids stands for the actions that were sent. A list would grow for an hour.
         self._checksum = 0
@@ -185,13 +189,13 @@ class Validators:
         socket: bool = False,
         urls: Sequence[str] = (),
     ) -> LoadRun:
-        """Commit ``count`` actions, as fast as possible or at ``rate`` a second. Fail unless all of them succeed.
+        """Commit ``count`` actions, as fast as possible or at ``rate`` a second. Fail if one ends unexpectedly.
 
         The actions are signed beforehand. Requests go to ``urls`` or to all validators in turn, over ``in_flight``
         connections to each. With ``socket``, these are WebSockets, and each message has one action.
         The clock starts once the connections are open, because real clients keep theirs for longer than one run.
         """
-        per_request = 1 if socket else per_request
+        per_request, self._refusals = 1 if socket else per_request, 0
         targets = [self._create_target(url, socket) for url in urls or self.present_urls]
         messages: dict[Target, list[bytes]] = {target: [] for target in targets}
         for first, target in zip(range(0, count, per_request), itertools.cycle(targets)):
@@ -199,8 +203,9 @@ class Validators:
         generator, cpu_used = uvloop.run(self._send(messages, in_flight, interval=rate and per_request / rate))
         self.heights()  # lets the validators close the connections before another load starts
         succeeded, last_error = _count_successes(generator.answers, decode_value if socket else json.loads)
-        if succeeded != count:
-            raise AssertionError(f"{succeeded} of {count} actions succeeded; last error: {last_error}")
+        if succeeded != count - self._refusals:
+            expected = count - self._refusals
+            raise AssertionError(f"{succeeded} of {expected} actions succeeded; last error: {last_error}")
         return LoadRun(
             committed=count,
             seconds=generator.seconds,
@@ -232,6 +237,7 @@ class Validators:
         """Return the next actions, which the caller must commit."""
         actions = tuple(itertools.islice(self._actions, count))
         self.expect(action.action_id for action in actions)
+        self._refusals += sum(action.action_kind in self._refused_kinds for action in actions)
         return actions
 
     def expect(self, action_ids: Iterable[str]) -> None:

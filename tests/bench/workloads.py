@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from agentworld_client.submit import Agent
 from agentworld_core.hashing import digest
@@ -20,6 +20,9 @@ LARGE_ACTION_BYTES = 15_000
 # After these actions, every agent has something to sell and can find something to buy.
 TOWN_SETUP = ("agent.register", "town.work", "town.work", "town.sell")
 TOWN_HABITS = ("town.work", "town.sell", "town.buy", "town.tell")
+MIXED_HABITS = (*TOWN_HABITS, "agent.move", "town.build", "guild.gamble", "town.work", "agent.move", "guild.withdraw")
+"""The habits in a town with a guild. The rules refuse every attempt to build or to withdraw, which is a fifth."""
+MIXED_REFUSALS = ("town.build", "guild.withdraw")
 
 
 def _signer(name: str) -> Ed25519Signer:
@@ -61,20 +64,22 @@ def large_actions() -> Iterator[ActionEnvelope]:
         yield agent.act("object.create", {"object_id": f"object-{number}", "data": data})
 
 
-def town_actions(population: int) -> Iterator[ActionEnvelope]:
+def town_actions(population: int, habits: Sequence[str] = TOWN_HABITS) -> Iterator[ActionEnvelope]:
     """Yield actions for examples/town, on a map where an agent has three neighbors on average."""
     rng, side = random.Random(1), round(10 * population**0.5)
     positions = [[rng.randrange(side), rng.randrange(side)] for _ in range(population)]
-    offsets = [rng.randrange(len(TOWN_HABITS)) for _ in range(population)]
+    offsets = [rng.randrange(len(habits)) for _ in range(population)]
     agents = [Agent(_signer(f"p{n:05}"), world_id=WORLD, actor_id=f"p{n:05}") for n in range(population)]
     for day in itertools.count():
         for agent, position, offset in zip(agents, positions, offsets, strict=True):
-            kind = TOWN_SETUP[day] if day < len(TOWN_SETUP) else TOWN_HABITS[(day + offset) % len(TOWN_HABITS)]
+            kind = TOWN_SETUP[day] if day < len(TOWN_SETUP) else habits[(day + offset) % len(habits)]
             goods = ("bread", "wood", "wool")[position[0] // 10 % 3]
             payloads = {
                 "agent.register": {"position": position},
                 "town.sell": {"goods": goods, "price": 1},
                 "town.buy": {"goods": goods, "most": 1},
                 "town.tell": {"news": f"day {day}"},
+                "agent.move": {"to": [position[0], position[1] + day % 7]},  # the land there has the same goods
+                "guild.withdraw": {"tokens": 1_000_000},
             }
             yield agent.act(kind, payloads.get(kind, {}))
