@@ -16,6 +16,7 @@ from typing import Any
 from agentworld_client.audit.archive import archive_engine_of, ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_before, page_size, prove_genesis
 from agentworld_client.audit.key_changes import KeyChange, key_changes_of
+from agentworld_client.audit.signatures_ahead import verifying_ahead
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import Tip, WorldSource
@@ -39,7 +40,7 @@ from agentworld_core.ledger.engine_stack import DiagnosticReplay
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
 from agentworld_core.ledger.journal import read_events
-from agentworld_core.ledger.validate import check_links, replay_bundle
+from agentworld_core.ledger.validate import Verified, check_links, replay_bundle
 from agentworld_core.messages import (
     ActionBatch,
     BlockBundle,
@@ -307,25 +308,23 @@ class Verifier:
         self, source: WorldSource, target_height: int, progress: Callable[[int, int], None]
     ) -> int:
         """Fetch, verify and cache the next page of blocks up to the target height, and return their number."""
-        count = 0
-        limit = min(page_size(source), target_height - self.chain.height)
-        for bundle in await source.blocks(self.chain.height + 1, limit=limit):
-            if self.chain.height >= target_height:
-                break
-            await self._verify_block(bundle, source)
-            if self._store is not None:
-                self._store.put(bundle)
-            count += 1
-            progress(self.chain.height, target_height)
-        self._fetched += count
-        return count
+        missing = target_height - self.chain.height
+        bundles = (await source.blocks(self.chain.height + 1, limit=min(page_size(source), missing)))[:missing]
+        with verifying_ahead(bundles if self.replay else (), self.genesis.world_id) as verified:
+            for bundle in bundles:
+                await self._verify_block(bundle, source, next(verified, None))
+                if self._store is not None:
+                    self._store.put(bundle)
+                progress(self.chain.height, target_height)
+        self._fetched += len(bundles)
+        return len(bundles)
 
-    async def _verify_block(self, bundle: BlockBundle, source: WorldSource) -> None:
+    async def _verify_block(self, bundle: BlockBundle, source: WorldSource, verified: Verified | None = None) -> None:
         """Verify the next block and advance the chain. Raise VerificationFailed if the block is invalid."""
         chain, execution = self.chain, None
         try:
             if self.replay and isinstance(chain, ChainState):
-                execution = replay_bundle(chain, bundle)
+                execution = replay_bundle(chain, bundle, verified=verified)
                 self.chain = replayed = execution.chain_after(bundle.block)
                 if self._key_changes is not None:
                     self._key_changes += key_changes_of(execution, replayed.tree)
