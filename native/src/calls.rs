@@ -3,7 +3,6 @@
 //! `invocation.py` and `host.py` in `agentworld_sandbox` implement the same steps in Python and explain them. If a call
 //! fails here, Python repeats it to produce the error.
 
-use std::cell::Cell;
 use std::ffi::c_void;
 use std::mem::transmute;
 use std::ptr::null_mut;
@@ -15,7 +14,8 @@ use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 
 use crate::cbor::{Abort, FastResult};
-use crate::speculation::Speculation;
+use crate::overlay::Overlay;
+use crate::reading::{self, ReadSet, Scan};
 
 /// The wasmtime version whose C headers the declarations below follow, and the sizes of the structures that it fills.
 const SUPPORTED_ABI: (&str, [usize; 4]) =
@@ -34,7 +34,11 @@ const MAX_COPIED_KEY_BYTES: usize = 113;
 const FUEL_EXPORT: &str = "agentworld:fuel";
 const REFUSED_PAGES_EXPORT: &str = "agentworld:refused_pages";
 const START_EXPORT: &str = "agentworld:start";
+const STATE_EXPORT: &str = "agentworld:state:";
 const NEVER_REFUSED: i64 = 1 << 62;
+
+/// An instance with more memory is not reused. Wasmtime maps a new memory faster than it could be copied.
+const MAX_REUSED_MEMORY_BYTES: usize = 1024 * 1024;
 
 pub type Pointer = *mut c_void;
 type Instance = [u64; 2];
@@ -56,7 +60,7 @@ union Value {
     all: [u64; 2],
 }
 
-/// The value of a global. Only those of type i64 are accessed.
+/// The value of a global. Only those of the types i32 and i64 are set.
 #[repr(C)]
 #[derive(Default)]
 struct TypedValue {
@@ -64,6 +68,7 @@ struct TypedValue {
     i64: i64,
     rest: [u64; 2],
 }
+const KIND_I32: u8 = 0;
 const KIND_I64: u8 = 1;
 
 /// Declares `Wasmtime`, a table of C function pointers, and a constructor that resolves them by name.
@@ -98,6 +103,7 @@ functions! {
     wasmtime_context_get_fuel(Pointer, *mut u64) -> Pointer;
     wasmtime_context_set_epoch_deadline(Pointer, u64);
     wasmtime_context_get_data(Pointer) -> Pointer;
+    wasmtime_context_set_data(Pointer, Pointer);
     wasmtime_caller_context(Pointer) -> Pointer;
     wasmtime_instance_pre_instantiate(Pointer, Pointer, *mut Instance, *mut Pointer) -> Pointer;
     wasmtime_instance_export_get(Pointer, *const Instance, *const u8, usize, *mut Export) -> bool;
@@ -163,88 +169,216 @@ struct CallLimits {
     output_bytes: usize,
 }
 
-/// Calls a module without the GIL, and returns its output and the fuel that it used.
+/// Calls one module, and has at most one instance of it.
 ///
-/// If Python must repeat the call, returns None and the number of epoch ticks that the repetition may take, which is 0
-/// if the time is up. `engine` and `linked` are the addresses of the wasmtime engine and the linked module, which
-/// Python must keep alive during the call.
-#[pyfunction]
-pub fn call_module(
-    py: Python<'_>,
+/// Every call needs an instance in its initial state. Copying the memory and the globals of a used one back is cheaper
+/// than creating another, so the slot keeps its last instance if those two are all that the module can change.
+#[pyclass]
+pub struct Slot {
     engine: usize,
     linked: usize,
-    call: ModuleCall,
-    mut ticks: u64,
-) -> PyResult<(Option<Bound<'_, PyBytes>>, u64)> {
-    let Some(wasmtime) = WASMTIME.get() else { return Ok((None, ticks)) };
-    match py.detach(|| wasmtime.invoke(engine as Pointer, linked as Pointer, &call, &call.input, None, &mut ticks)) {
-        Ok((output, fuel_used)) => Ok((Some(PyBytes::new(py, &output)), fuel_used)),
-        Err(Abort::Fallback) => Ok((None, ticks)),
-        Err(Abort::Raised(error)) => Err(error),
+    has_been_used: bool,
+    /// The initial memory of the module. It is saved only at the second call, because many slots get just one.
+    image: Option<Image>,
+    used: Option<Live>,
+}
+
+/// The content of a memory, in blocks. Most are zeros, and a call changes few.
+struct Image {
+    size: usize,
+    /// None for a block of zeros.
+    blocks: Vec<Option<Box<[u8]>>>,
+}
+
+static ZEROS: [u8; 2048] = [0; 2048];
+
+impl Image {
+    fn of(memory: &[u8]) -> Self {
+        let blocks = memory.chunks(ZEROS.len()).map(|block| (block != ZEROS).then(|| block.into()));
+        Image { size: memory.len(), blocks: blocks.collect() }
+    }
+
+    /// Gives a memory of the same size this content. Comparing a block is faster than copying it.
+    fn restore(&self, memory: &mut [u8]) {
+        for (block, initial) in memory.chunks_mut(ZEROS.len()).zip(&self.blocks) {
+            let initial = initial.as_deref().unwrap_or(&ZEROS);
+            if block != initial {
+                block.copy_from_slice(initial);
+            }
+        }
     }
 }
 
-impl Wasmtime {
-    /// Runs a call in a new store with `input` instead of `call.input`, and returns its output and the fuel used.
+/// A store with its only instance.
+struct Live {
+    store: usize,
+    instance: Instance,
+    /// The globals that the module can change, with their initial values. None if the instance cannot be reused.
+    globals: Option<Vec<(Item, TypedValue)>>,
+}
+
+impl Drop for Live {
+    fn drop(&mut self) {
+        if let Some(wasmtime) = WASMTIME.get() {
+            // SAFETY: this owns the store, and no call is running in it.
+            unsafe { (wasmtime.wasmtime_store_delete)(self.store as Pointer) };
+        }
+    }
+}
+
+#[pymethods]
+impl Slot {
+    /// Takes the addresses of a wasmtime engine and of a module that was linked for it. Python must keep both alive.
+    #[new]
+    fn new(engine: usize, linked: usize) -> Self {
+        Slot { engine, linked, has_been_used: false, image: None, used: None }
+    }
+
+    /// Returns the kept instance to wasmtime's pool.
+    fn clear(&mut self) {
+        self.used = None;
+    }
+
+    /// Calls a module without the GIL, and returns its output, the fuel that it used and whether it has read the world.
     ///
-    /// The module's reads are served by `speculation` if there is one, and otherwise by Python.
-    pub fn invoke(
-        &self,
-        engine: Pointer,
-        linked: Pointer,
-        call: &ModuleCall,
-        input: &[u8],
-        speculation: Option<&Speculation>,
-        ticks: &mut u64,
-    ) -> FastResult<(Vec<u8>, u64)> {
-        let access =
-            WorldAccess { call, speculation, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
-        // SAFETY: the engine and the module are alive, and the store is deleted before `access`, which it points to.
+    /// Reads are served from `world`, or without one by the call's Python object. If Python must repeat the call, the
+    /// output is None, and the number is that of the epoch ticks that the repetition may take: 0 if the time is up.
+    fn call<'py>(
+        &mut self,
+        py: Python<'py>,
+        call: ModuleCall,
+        mut ticks: u64,
+        world: Option<&mut Overlay>,
+    ) -> PyResult<(Option<Bound<'py, PyBytes>>, u64, bool)> {
+        let mut access = WorldAccess::new(&call, world, None);
+        match py.detach(|| self.invoke(&mut access, &call.input, &mut ticks)) {
+            Ok((output, fuel_used)) => Ok((Some(PyBytes::new(py, &output)), fuel_used, access.charged > 0)),
+            Err(Abort::Fallback) => Ok((None, ticks, false)),
+            Err(Abort::Raised(error)) => Err(error),
+        }
+    }
+}
+
+impl Slot {
+    /// Runs a call with `input` instead of its own, and returns its output and the fuel used.
+    pub fn invoke(&mut self, access: &mut WorldAccess, input: &[u8], ticks: &mut u64) -> FastResult<(Vec<u8>, u64)> {
+        let wasmtime = WASMTIME.get().ok_or(Abort::Fallback)?;
+        let (call, address) = (access.call, access as *mut WorldAccess);
+        // SAFETY: the engine and the module are alive. The store uses its pointer to `access` only while the module
+        // runs, and gets a new one before each call.
         let result = unsafe {
-            let store = (self.wasmtime_store_new)(engine, &raw const access as Pointer, null_mut());
-            let result = self.run(store, linked, &access, input, ticks);
-            (self.wasmtime_store_delete)(store);
-            result
+            self.prepare(wasmtime, call, ticks).and_then(|live| {
+                let result = wasmtime.run(&live, address, input, ticks)?;
+                let size = wasmtime.memory(live.context(wasmtime), &wasmtime.export(&live, "memory")?).len();
+                let is_reusable = live.globals.is_some() && self.image.as_ref().is_some_and(|old| old.size == size);
+                self.used = is_reusable.then_some(live);
+                Ok(result)
+            })
         };
         access.raised.take().map_or(result, |error| Err(Abort::Raised(error)))
     }
 
-    /// Instantiates the module in `store`, copies the input into its memory, and runs its entry point.
+    /// Returns an instance of the module in its initial state, with the limits of a call.
+    unsafe fn prepare(&mut self, wasmtime: &Wasmtime, call: &ModuleCall, ticks: &mut u64) -> FastResult<Live> {
+        let (engine, linked, is_repeated) =
+            (self.engine, self.linked, std::mem::replace(&mut self.has_been_used, true));
+        // SAFETY: the items belong to the store, and no call is running in it. The image has the size of the memory.
+        unsafe {
+            if let (Some(live), Some(image)) = (self.used.take(), &self.image) {
+                let context = wasmtime.limit(&live, call, ticks)?;
+                image.restore(wasmtime.memory(context, &wasmtime.export(&live, "memory")?));
+                for (global, value) in live.globals.iter().flatten() {
+                    wasmtime.check((wasmtime.wasmtime_global_set)(context, global, value), null_mut(), ticks)?;
+                }
+                return Ok(live);
+            }
+            let store = (wasmtime.wasmtime_store_new)(engine as Pointer, null_mut(), null_mut());
+            let mut live = Live { store: store as usize, instance: Instance::default(), globals: None };
+            let (context, mut trap) = (wasmtime.limit(&live, call, ticks)?, null_mut());
+            let error =
+                (wasmtime.wasmtime_instance_pre_instantiate)(linked as Pointer, context, &mut live.instance, &mut trap);
+            wasmtime.check(error, trap, ticks)?;
+            // Instrumented code has not run yet, because the host calls its start function.
+            let memory = wasmtime.memory(context, &wasmtime.export(&live, "memory")?);
+            if is_repeated && call.instrumented && memory.len() <= MAX_REUSED_MEMORY_BYTES {
+                live.globals = wasmtime.read_state_globals(&live);
+                if live.globals.is_some() {
+                    self.image.get_or_insert_with(|| Image::of(memory));
+                }
+            }
+            Ok(live)
+        }
+    }
+}
+
+impl Live {
+    unsafe fn context(&self, wasmtime: &Wasmtime) -> Pointer {
+        // SAFETY: the store is alive.
+        unsafe { (wasmtime.wasmtime_store_context)(self.store as Pointer) }
+    }
+}
+
+impl Wasmtime {
+    /// Gives a store the limits of a call, and returns its context.
+    unsafe fn limit(&self, live: &Live, call: &ModuleCall, ticks: &mut u64) -> FastResult<Pointer> {
+        // SAFETY: the store is alive.
+        unsafe {
+            let context = live.context(self);
+            (self.wasmtime_store_limiter)(live.store as Pointer, call.limits.memory_bytes, MAX_TABLE_ELEMENTS, 1, 1, 1);
+            if !call.instrumented {
+                // Wasmtime checks the fuel only now and then. With one extra unit, an overrun is visible at the end.
+                self.check((self.wasmtime_context_set_fuel)(context, call.limits.fuel + 1), null_mut(), ticks)?;
+            }
+            (self.wasmtime_context_set_epoch_deadline)(context, *ticks);
+            Ok(context)
+        }
+    }
+
+    unsafe fn export(&self, live: &Live, name: &str) -> FastResult<Item> {
+        let mut export = Export::default();
+        // SAFETY: the instance belongs to the store, and `export` has the size that wasmtime writes.
+        let exists = unsafe {
+            (self.wasmtime_instance_export_get)(
+                live.context(self),
+                &live.instance,
+                name.as_ptr(),
+                name.len(),
+                &mut export,
+            )
+        };
+        exists.then_some(export.item).ok_or(Abort::Fallback)
+    }
+
+    /// Returns the globals that an instrumented module can change, with their values.
     ///
-    /// The store must be new. The module must belong to the store's engine, and its exports must have been validated.
+    /// Returns None if the module has other state than those and its memory, or if one of them is not an integer.
+    unsafe fn read_state_globals(&self, live: &Live) -> Option<Vec<(Item, TypedValue)>> {
+        // SAFETY: only the instrumentation exports these names, and it gives them to globals.
+        let globals: Vec<_> = unsafe {
+            let items = (0..).map_while(|number| self.export(live, &format!("{STATE_EXPORT}{number}")).ok());
+            items.map(|global| (global, self.read_global(live.context(self), &global))).collect()
+        };
+        let are_integers = globals.iter().all(|(_, value)| matches!(value.kind, KIND_I32 | KIND_I64));
+        (are_integers && !globals.is_empty()).then_some(globals)
+    }
+
+    /// Copies the input into the memory of a prepared instance, and runs its entry point.
+    ///
+    /// The module's exports must have been validated.
     unsafe fn run(
         &self,
-        store: Pointer,
-        linked: Pointer,
-        access: &WorldAccess,
+        live: &Live,
+        access: *mut WorldAccess,
         input: &[u8],
         ticks: &mut u64,
     ) -> FastResult<(Vec<u8>, u64)> {
-        let ModuleCall { entry, limits, instrumented, .. } = access.call;
-        let (mut instance, mut trap) = (Instance::default(), null_mut());
-        let mut values = [Value { all: [0; 2] }; 2];
+        let (mut values, mut trap) = ([Value { all: [0; 2] }; 2], null_mut());
         // SAFETY: all pointers refer to data in this store or on this stack. `values` matches the signatures of `alloc`,
         // the entry point and the start function, and is fully initialized.
         unsafe {
-            let context = (self.wasmtime_store_context)(store);
-            (self.wasmtime_store_limiter)(store, limits.memory_bytes, MAX_TABLE_ELEMENTS, 1, 1, 1);
-            if !instrumented {
-                // Wasmtime checks the fuel only now and then. With one extra unit, an overrun is visible at the end.
-                self.check((self.wasmtime_context_set_fuel)(context, limits.fuel + 1), trap, ticks)?;
-            }
-            (self.wasmtime_context_set_epoch_deadline)(context, *ticks);
-            let error = (self.wasmtime_instance_pre_instantiate)(linked, context, &mut instance, &mut trap);
-            self.check(error, trap, ticks)?;
-            let export = |name: &str| {
-                let mut export = Export::default();
-                let exists =
-                    (self.wasmtime_instance_export_get)(context, &instance, name.as_ptr(), name.len(), &mut export);
-                if exists {
-                    Ok(export.item)
-                } else {
-                    Err(Abort::Fallback)
-                }
-            };
+            let ModuleCall { entry, limits, instrumented, .. } = (*access).call;
+            let (context, export) = (live.context(self), |name: &str| self.export(live, name));
+            (self.wasmtime_context_set_data)(context, access as Pointer);
             let fuel_counter = if *instrumented { Some(export(FUEL_EXPORT)?) } else { None };
             if let Some(counter) = &fuel_counter {
                 let fuel = TypedValue { kind: KIND_I64, i64: limits.fuel as i64, ..Default::default() };
@@ -259,7 +393,7 @@ impl Wasmtime {
                 enter(START_EXPORT, &mut values)?;
             }
             let memory = export("memory")?;
-            access.memory.set(Some(memory));
+            (*access).memory = Some(memory);
 
             values[0].i32 = input.len() as u32;
             enter("alloc", &mut values)?;
@@ -270,16 +404,16 @@ impl Wasmtime {
             enter(entry, &mut values)?;
 
             let fuel_left = if let Some(counter) = &fuel_counter {
-                if self.read_global(context, &export(REFUSED_PAGES_EXPORT)?) != NEVER_REFUSED {
+                if self.read_global(context, &export(REFUSED_PAGES_EXPORT)?).i64 != NEVER_REFUSED {
                     return Err(Abort::Fallback);
                 }
-                self.read_global(context, counter)
+                self.read_global(context, counter).i64
             } else {
                 let mut tank = 0;
                 self.check((self.wasmtime_context_get_fuel)(context, &mut tank), null_mut(), ticks)?;
                 tank as i64 - 1
             };
-            let fuel_used = (limits.fuel as i64 - fuel_left) as u64 + access.charged.get();
+            let fuel_used = (limits.fuel as i64 - fuel_left) as u64 + (*access).charged;
             let (address, length) = ((values[0].i64 >> 32) as u32, values[0].i64 as u32 as usize);
             if fuel_used > limits.fuel || length > limits.output_bytes {
                 return Err(Abort::Fallback);
@@ -288,12 +422,11 @@ impl Wasmtime {
         }
     }
 
-    /// Returns the value of a global, which must have the type i64.
-    unsafe fn read_global(&self, context: Pointer, global: &Item) -> i64 {
+    unsafe fn read_global(&self, context: Pointer, global: &Item) -> TypedValue {
         let mut value = TypedValue::default();
         // SAFETY: the global belongs to the context's store, and `value` has the size that wasmtime writes.
         unsafe { (self.wasmtime_global_get)(context, global, &mut value) };
-        value.i64
+        value
     }
 
     /// Deletes an error or a trap, if there is one, and then falls back. Sets `ticks` to 0 if the call timed out.
@@ -334,15 +467,18 @@ fn slice_of(memory: &mut [u8], address: u32, length: usize) -> FastResult<&mut [
 }
 
 /// The host state of one call, which serves the module's reads.
-struct WorldAccess<'a> {
+pub struct WorldAccess<'a> {
     call: &'a ModuleCall,
-    speculation: Option<&'a Speculation>,
+    /// None if Python serves the reads.
+    world: Option<&'a mut Overlay>,
+    /// A speculative call records its reads and scans here.
+    read_set: Option<&'a mut ReadSet>,
     /// The fuel that reads have used so far.
-    charged: Cell<u64>,
+    charged: u64,
     /// None until the module has been instantiated.
-    memory: Cell<Option<Item>>,
+    memory: Option<Item>,
     /// The exception that Python raised during a read, if any.
-    raised: Cell<Option<PyErr>>,
+    raised: Option<PyErr>,
 }
 
 /// The host function behind both `read` and `scan`, which are told apart by their number of arguments.
@@ -356,14 +492,14 @@ unsafe extern "C" fn host_callback(python: Pointer, caller: Pointer, values: *mu
     // i32.
     unsafe {
         let context = (wasmtime.wasmtime_caller_context)(caller);
-        let Some(access) = ((wasmtime.wasmtime_context_get_data)(context) as *const WorldAccess).as_ref() else {
+        let Some(access) = ((wasmtime.wasmtime_context_get_data)(context) as *mut WorldAccess).as_mut() else {
             type Callback = unsafe extern "C" fn(Pointer, Pointer, *mut Value, usize) -> Pointer;
             return transmute::<Pointer, Callback>(python)(null_mut(), caller, values, count);
         };
         let values = std::slice::from_raw_parts_mut(values, count);
         let mut arguments = [0; 6];
         arguments.iter_mut().zip(&*values).for_each(|(number, value)| *number = value.i32);
-        let result = access.memory.get().ok_or(Abort::Fallback).and_then(|memory| {
+        let result = access.memory.ok_or(Abort::Fallback).and_then(|memory| {
             let memory = wasmtime.memory(context, &memory);
             access.serve(memory, &arguments[..count])
         });
@@ -372,47 +508,50 @@ unsafe extern "C" fn host_callback(python: Pointer, caller: Pointer, values: *mu
                 values[0].i32 = number;
                 return null_mut();
             }
-            Err(Abort::Raised(error)) => access.raised.set(Some(error)),
+            Err(Abort::Raised(error)) => access.raised = Some(error),
             Err(Abort::Fallback) => (),
         }
         (wasmtime.wasmtime_trap_new)(b"stopped".as_ptr(), 7)
     }
 }
 
-impl WorldAccess<'_> {
+impl<'a> WorldAccess<'a> {
+    pub fn new(call: &'a ModuleCall, world: Option<&'a mut Overlay>, read_set: Option<&'a mut ReadSet>) -> Self {
+        WorldAccess { call, world, read_set, charged: 0, memory: None, raised: None }
+    }
+
     /// Serves a read (four arguments) or a scan (six), and returns the size of the result.
     ///
     /// The result is copied to the module's buffer only if it fits. A read of a missing key returns -1.
-    fn serve(&self, memory: &mut [u8], arguments: &[u32]) -> FastResult<u32> {
+    fn serve(&mut self, memory: &mut [u8], arguments: &[u32]) -> FastResult<u32> {
         self.charge(READ_FUEL)?;
         let mut key = |address, size| {
             slice_of(memory, address, size as usize).map(|key| key[..key.len().min(MAX_COPIED_KEY_BYTES)].to_vec())
         };
-        let (data, buffer, capacity) = match (arguments, self.speculation) {
-            (&[address, size, buffer, capacity], speculation) => {
+        match *arguments {
+            [address, size, buffer, capacity] => {
                 let key = key(address, size)?;
-                let data = if let Some(speculation) = speculation { speculation.read(key)? } else { self.read(&key)? };
-                let Some(data) = data else { return Ok(u32::MAX) };
-                (data, buffer, capacity)
+                let value = self.read(&key)?;
+                let size = value.as_ref().map_or(Ok(u32::MAX), |data| deliver(data, memory, buffer, capacity))?;
+                self.read_set.as_mut().map_or(Ok(()), |set| set.add_read(key, value))?;
+                Ok(size)
             }
-            (&[address, size, end, end_size, buffer, capacity], speculation) => {
-                let (start, end, page_capacity) = (key(address, size)?, key(end, end_size)?, capacity.min(PAGE_BYTES));
-                let (page, count) = match speculation {
-                    Some(speculation) => speculation.scan(start, end, page_capacity)?,
-                    None => self.scan(&start, &end, page_capacity)?,
-                };
+            [address, size, end, end_size, buffer, capacity] => {
+                let (start, end, room) = (key(address, size)?, key(end, end_size)?, capacity.min(PAGE_BYTES));
+                let (page, count) = self.scan(&start, &end, room)?;
                 self.charge(READ_FUEL / 5 * count)?;
-                (page, buffer, capacity)
+                let size = deliver(&page, memory, buffer, capacity)?;
+                self.read_set.as_mut().map_or(Ok(()), |set| set.add_scan(Scan { start, end, room, page }))?;
+                Ok(size)
             }
-            _ => return Err(Abort::Fallback),
-        };
-        if data.len() <= capacity as usize {
-            slice_of(memory, buffer, data.len())?.copy_from_slice(&data);
+            _ => Err(Abort::Fallback),
         }
-        Ok(data.len() as u32)
     }
 
     fn read(&self, key: &[u8]) -> FastResult<Option<Vec<u8>>> {
+        if let Some(world) = &self.world {
+            return Ok(reading::read(world, key).map(Vec::from));
+        }
         self.with_world(|world| {
             let value = world.call_method1(intern!(world.py(), "read"), (key,))?;
             if value.is_none() {
@@ -423,7 +562,10 @@ impl WorldAccess<'_> {
         })
     }
 
-    fn scan(&self, start: &[u8], end: &[u8], capacity: u32) -> FastResult<(Vec<u8>, u64)> {
+    fn scan(&mut self, start: &[u8], end: &[u8], capacity: u32) -> FastResult<(Vec<u8>, u64)> {
+        if let Some(world) = &mut self.world {
+            return reading::scan(world, start, end, capacity).ok_or(Abort::Fallback);
+        }
         self.with_world(|world| {
             let (page, count) = world.call_method1(intern!(world.py(), "scan"), (start, end, capacity))?.extract()?;
             Ok((bytes_of(&page)?, count))
@@ -431,19 +573,29 @@ impl WorldAccess<'_> {
     }
 
     /// Acquires the GIL and runs `request` on the call's Python world object. Falls back if the call has none.
+    ///
+    /// A speculative call falls back too, because that object lacks the changes of the calls before it.
     fn with_world<T>(&self, request: impl FnOnce(&Bound<'_, PyAny>) -> FastResult<T>) -> FastResult<T> {
-        let world = self.call.world.as_ref().ok_or(Abort::Fallback)?;
+        let world = self.call.world.as_ref().filter(|_| self.read_set.is_none()).ok_or(Abort::Fallback)?;
         Python::try_attach(|py| request(world.bind(py))).unwrap_or(Err(Abort::Fallback))
     }
 
-    fn charge(&self, fuel: u64) -> FastResult<()> {
-        self.charged.set(self.charged.get() + fuel);
-        if self.charged.get() > self.call.limits.fuel {
+    fn charge(&mut self, fuel: u64) -> FastResult<()> {
+        self.charged += fuel;
+        if self.charged > self.call.limits.fuel {
             Err(Abort::Fallback)
         } else {
             Ok(())
         }
     }
+}
+
+/// Copies an answer into the module's buffer if it fits, and returns its size.
+fn deliver(data: &[u8], memory: &mut [u8], buffer: u32, capacity: u32) -> FastResult<u32> {
+    if data.len() <= capacity as usize {
+        slice_of(memory, buffer, data.len())?.copy_from_slice(data);
+    }
+    Ok(data.len() as u32)
 }
 
 fn bytes_of(item: &Bound<'_, PyAny>) -> FastResult<Vec<u8>> {

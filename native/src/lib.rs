@@ -16,6 +16,7 @@ mod floats;
 mod instances;
 mod messages;
 mod nodes;
+mod overlay;
 mod randomness;
 mod reading;
 mod records;
@@ -31,7 +32,7 @@ mod writing;
 
 /// The version of the interface to Python. Increment it with every change to a function that `agentworld_core.native`
 /// calls, because that module uses the extension only if its own number is the same.
-const INTERFACE: u32 = 12;
+const INTERFACE: u32 = 13;
 
 #[pymodule]
 fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -45,7 +46,8 @@ fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(writing::write_value, module)?)?;
     module.add_function(wrap_pyfunction!(actions::accept_actions, module)?)?;
     module.add_function(wrap_pyfunction!(calls::use_wasmtime, module)?)?;
-    module.add_function(wrap_pyfunction!(calls::call_module, module)?)?;
+    module.add_class::<calls::Slot>()?;
+    module.add_class::<overlay::Overlay>()?;
     module.add_function(wrap_pyfunction!(speculation::call_in_a_row, module)?)?;
     module.add_function(wrap_pyfunction!(nodes::build_tree, module)?)?;
     module.add_function(wrap_pyfunction!(nodes::edit_tree, module)?)?;

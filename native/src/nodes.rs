@@ -114,7 +114,7 @@ impl TreeNode {
 
     /// Returns the encoded result page of a module's scan and its number of entries, or None if a key is not UTF-8.
     fn page(&self, start: &[u8], end: &[u8], reverse: bool, room: usize) -> Option<(Vec<u8>, u64)> {
-        page_of(&self.0, &KeyRange { start, end, reverse }, room)
+        page_of(|mut visit| self.0.walk(&KeyRange { start, end, reverse }, &mut visit), room)
     }
 }
 

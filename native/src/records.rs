@@ -8,7 +8,7 @@ use crate::cbor::{self, write_head, Abort, FastResult, Reader};
 use crate::instances::Instances;
 use crate::messages::{decode_value, decode_with};
 use crate::nodes::TreeNode;
-use crate::writing::{encode_value, encode_with, exact_type, require, write_text};
+use crate::writing::{encode_value, exact_type, require, write_text};
 
 /// The encoding of one field of a record.
 enum Form {
@@ -41,7 +41,11 @@ pub struct RecordCodec {
     encoded_count: u64,
     /// Whether the record is stored as the value of its only field, instead of a map.
     is_bare: bool,
+    /// Whether the only field has the bytes that are stored.
+    is_encoded: bool,
 }
+
+type EncodedEntry = (Vec<u8>, Option<Vec<u8>>);
 
 type Constant = (Py<PyAny>, Option<Vec<u8>>);
 
@@ -56,8 +60,9 @@ impl RecordCodec {
         key_parts: Vec<String>,
         fields: Vec<FieldDescription<'_>>,
         is_bare: bool,
+        is_encoded: bool,
     ) -> PyResult<Self> {
-        if !(1..=3).contains(&key_parts.len()) || (is_bare && fields.len() != 1) {
+        if !(1..=3).contains(&key_parts.len()) || ((is_bare || is_encoded) && fields.len() != 1) {
             return Err(PyValueError::new_err("not a record"));
         }
         let instances = Instances::new(&class, fields.iter().map(|field| &field.1))?;
@@ -70,7 +75,7 @@ impl RecordCodec {
             .collect();
         fields.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
         let encoded_count = fields.iter().filter(|field| field.is_encoded()).count() as u64;
-        Ok(Self { instances, key_parts, fields, encoded_count, is_bare })
+        Ok(Self { instances, key_parts, fields, encoded_count, is_bare, is_encoded })
     }
 
     /// Returns the record with these names, None if the tree has none, or False if the caller must fall back to Python.
@@ -84,6 +89,11 @@ impl RecordCodec {
         let fallback = || PyBool::new(py, false).to_owned().into_any();
         let Ok(key) = self.key(name, second) else { return Ok(fallback()) };
         let Some(data) = root.0.get(&key) else { return Ok(py.None().into_bound(py)) };
+        if self.is_encoded {
+            let record = self.instances.allocate(py)?;
+            self.instances.set(&self.fields[0].slot, &record, &PyBytes::new(py, data))?;
+            return Ok(record);
+        }
         Ok(decode_with(data, |reader| self.decode(py, reader))?.unwrap_or_else(fallback))
     }
 }
@@ -129,6 +139,11 @@ impl RecordCodec {
 
     fn encode(&self, record: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> FastResult<()> {
         require(record.get_type().is(&self.instances.class))?;
+        if self.is_encoded {
+            let data = self.instances.get(&self.fields[0].slot, record).ok_or(Abort::Fallback)?;
+            out.extend_from_slice(exact_type::<PyBytes>(&data)?.as_bytes());
+            return Ok(());
+        }
         if !self.is_bare {
             write_head(out, cbor::MAP, self.encoded_count);
         }
@@ -148,20 +163,18 @@ impl RecordCodec {
         Ok(())
     }
 
-    /// Adds the key and the encoding of a record to `entries`. Returns false if the caller must fall back to Python.
-    fn add_entry(
-        &self,
-        id: &Bound<'_, PyTuple>,
-        record: &Bound<'_, PyAny>,
-        entries: &Bound<'_, PyDict>,
-    ) -> PyResult<bool> {
-        let Ok(key) = self.key(&id.get_item(1)?, &id.get_item(2)?) else { return Ok(false) };
-        let data = if record.is_none() { None } else { encode_with(id.py(), |out| self.encode(record, out))? };
-        if data.is_none() && !record.is_none() {
-            return Ok(false);
+    /// Returns the key of a record, and its encoding unless it is None. Returns None if Python must do this.
+    pub fn entry(&self, id: &Bound<'_, PyTuple>, record: &Bound<'_, PyAny>) -> PyResult<Option<EncodedEntry>> {
+        let Ok(key) = self.key(&id.get_item(1)?, &id.get_item(2)?) else { return Ok(None) };
+        if record.is_none() {
+            return Ok(Some((key, None)));
         }
-        entries.set_item(PyBytes::new(id.py(), &key), data)?;
-        Ok(true)
+        let mut data = Vec::with_capacity(128);
+        match self.encode(record, &mut data) {
+            Ok(()) => Ok(Some((key, Some(data)))),
+            Err(Abort::Fallback) => Ok(None),
+            Err(Abort::Raised(error)) => Err(error),
+        }
     }
 }
 
@@ -179,11 +192,10 @@ pub fn encode_records<'py>(
     for (id, record) in changed {
         let id = id.cast::<PyTuple>()?;
         let codec = codecs.get_item(id.get_item(0)?)?;
-        let is_added = match codec.cast_exact::<RecordCodec>() {
-            Ok(codec) => codec.get().add_entry(id, &record, &entries)?,
-            Err(_) => false,
-        };
-        if !is_added {
+        let entry = codec.cast_exact::<RecordCodec>().map_or(Ok(None), |codec| codec.get().entry(id, &record))?;
+        if let Some((key, data)) = entry {
+            entries.set_item(key, data)?;
+        } else {
             let (key, data): (Bound<'py, PyAny>, Bound<'py, PyAny>) = fallback.call1((id, record))?.extract()?;
             entries.set_item(key, data)?;
         }

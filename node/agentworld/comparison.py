@@ -24,7 +24,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, with_fuel_limit
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
-from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
+from agentworld_core.world.modules.output import ACTION, OutputParser, Trigger
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.views import MAX_VIEW_BYTES, MAX_VIEW_FUEL, VIEW_EVENT
@@ -142,7 +142,7 @@ class _LoadedScript:
         # This raises the error that a world would report.
         may_carry = isinstance(call_input["ctx"]["rule"], dict)
         manifest = with_fuel_limit(_MANIFEST, meter.limit, MAX_PROTOCOL_VERSION)
-        parse_output(manifest, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
+        OutputParser(manifest, MAX_PROTOCOL_VERSION).parse(encoded, stage, trigger, may_carry=may_carry)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 
     def call_natively(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:

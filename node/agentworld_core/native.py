@@ -23,7 +23,7 @@ else:
     _failure = "does not match the version of agent-world"
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
-INTERFACE = 12
+INTERFACE = 13
 _ACTION_SCHEMA_NUMBER = 1
 _SEED_BYTES = 32
 
@@ -44,15 +44,47 @@ class TreeNode(Protocol):
         ...
 
 
+class Overlay(Protocol):
+    """A state tree with uncommitted changes on top of it, from which modules read without entering Python."""
+
+    def update(
+        self,
+        ids: list[Any],
+        changed: dict[Any, Any],
+        codecs: dict[type[Any], Any],
+        fallback: Callable[[Any], tuple[bytes, bytes | None]],
+    ) -> None:
+        """Take over the current values of some records of a draft. Only the classes in ``codecs`` count."""
+        ...
+
+
 class ReadSet(Protocol):
     """The state reads and scans of a speculative module call, with their results."""
 
-    def reads_match(self, root: TreeNode) -> bool:
-        """Return whether every recorded read has the same result in the tree ``root``."""
+    def matches(self, world: Overlay) -> bool:
+        """Return whether every recorded read and scan has the same result in this state."""
         ...
 
-    def scans_match(self, root: TreeNode) -> bool:
-        """Return whether every recorded scan has the same result in the tree ``root``."""
+
+class Slot(Protocol):
+    """Calls one module. It resets the instance of the last call instead of creating another.
+
+    It is created from the addresses of the wasmtime engine and of the linked module, which must outlive it.
+    """
+
+    def call(self, call: object, ticks: int, world: Overlay | None) -> tuple[bytes | None, int, bool]:
+        """Call a module, and return its output, the fuel that it used and whether it has read the state.
+
+        ``ticks`` is the time limit, in ticks of wasmtime's epoch counter. Reads are served from ``world``, or without
+        one by the call's own reader, whose exceptions propagate.
+
+        If Rust cannot complete the call, the caller must repeat it in Python. The output is then None, and the number
+        is the time limit for that repetition, which is 0 if the time is up.
+        """
+        ...
+
+    def clear(self) -> None:
+        """Return the kept instance to wasmtime's pool."""
         ...
 
 
@@ -61,10 +93,12 @@ class RecordLayout(NamedTuple):
 
     Each of the ``constants`` has a field's name, its usual value, and the encoding of that value, or None if the field
     is then left out. Python handles the records with any other value. A *bare* record is stored as its only field.
+    The only field of an *encoded* record has the stored bytes.
     """
 
     constants: tuple[tuple[str, object, bytes | None], ...] = ()
     is_bare: bool = False
+    is_encoded: bool = False
 
 
 def usable(installed: Any) -> Any:
@@ -108,7 +142,7 @@ def create_record_codec(cls: type[Any], field_types: Mapping[str, Any], layout: 
         (name, getattr(cls, field.name), None if kind is UnionType else kind, constants.get(name))
         for field, (name, kind) in zip(dataclasses.fields(cls), field_types.items(), strict=True)
     ]
-    return library.RecordCodec(cls, key_parts, fields, layout.is_bare)
+    return library.RecordCodec(cls, key_parts, fields, layout.is_bare, layout.is_encoded)
 
 
 def read_value(data: bytes) -> tuple[Any] | None:
@@ -154,44 +188,26 @@ def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str],
     return address
 
 
-def call_module(engine: int, linked: int, call: object, ticks: int) -> tuple[bytes | None, int]:
-    """Call a WebAssembly module from Rust, and return its output and the fuel that it used.
-
-    ``engine`` and ``linked`` are the addresses of the wasmtime engine and the linked module. ``ticks`` is the time
-    limit, in ticks of wasmtime's epoch counter.
-
-    If Rust cannot complete the call, the caller must repeat it in Python. The result is then None and the time limit
-    for that repetition, which is 0 if the time is up. An exception raised by a state read propagates.
-    """
-    if library is None:
-        return None, ticks
-    result: tuple[bytes | None, int] = library.call_module(engine, linked, call, ticks)
-    return result
-
-
 def call_in_a_row(
-    engine: int,
-    linked: int,
+    slot: Slot,
     call: object,
     *,
     ticks: int,
-    root: TreeNode | None,
+    world: Overlay | None,
     rows: bytes,
     state: bytes,
     inputs: Sequence[tuple[bytes, bytes]],
 ) -> list[tuple[bytes, bytes, int, ReadSet | None]]:
-    """Run several calls of a WebAssembly module speculatively in Rust. Each call sees the writes of the previous ones.
+    """Make several calls as ``Slot.call`` does, but speculatively. Each call sees the writes of the previous ones.
 
     ``state`` is the module's encoded state before the first call. A call's input is the current state, placed between
-    the two byte strings of its entry in ``inputs``. ``rows`` is the key prefix of the module's table rows in the state
-    tree ``root``. If ``root`` is None, the calls cannot read from the tree.
+    the two byte strings of its entry in ``inputs``. ``rows`` is the key prefix of the module's table rows in ``world``.
+    If that is None, the calls cannot read.
 
     Returns the input state, output, fuel usage and read set of each call. The list ends before the first call that must
     be run in Python.
     """
-    if library is None:
-        return []
-    results: list[Any] = library.call_in_a_row(engine, linked, call, ticks, root, rows, state, inputs)
+    results: list[Any] = library.call_in_a_row(slot, call, ticks, world, rows, state, inputs)
     return results
 
 

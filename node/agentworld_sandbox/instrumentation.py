@@ -58,6 +58,12 @@ REFUSED_PAGES_EXPORT = f"{_PREFIX}refused_pages"
 NEVER_REFUSED = 2**62
 START_EXPORT = f"{_PREFIX}start"
 """The module's start function, if it has one. The host calls it after it has set the fuel."""
+STATE_EXPORT = f"{_PREFIX}state:"
+"""The prefix of the globals that can change, numbered from 0. Setting them and the memory back resets an instance.
+
+A module that can change anything else has no such exports.
+"""
+_MAX_STATE_GLOBALS = 16
 
 _UNREACHABLE, _NOP, _BLOCK, _LOOP, _IF, _ELSE = range(6)
 _END, _BR, _BR_IF, _BR_TABLE, _RETURN, _CALL, _CALL_INDIRECT = range(0x0B, 0x12)
@@ -66,6 +72,8 @@ _DROP, _TYPED_SELECT, _MEMORY_GROW, _F32_CONST, _F64_CONST, _EXTENDED = 0x1A, 0x
 _MEMORY_INIT, _DATA_DROP, _MEMORY_COPY, _MEMORY_FILL, _TABLE_INIT = range(0x108, 0x10D)
 _ELEM_DROP, _TABLE_COPY, _TABLE_GROW, _TABLE_SIZE, _TABLE_FILL = range(0x10D, 0x112)
 _BULK = frozenset({_MEMORY_INIT, _MEMORY_COPY, _MEMORY_FILL, _TABLE_INIT, _TABLE_COPY, _TABLE_FILL})
+_TABLE_SET = 0x26
+_IRREVERSIBLE = frozenset({_DATA_DROP, _ELEM_DROP, _TABLE_SET, _TABLE_INIT, _TABLE_COPY, _TABLE_GROW, _TABLE_FILL})
 _FREE = frozenset({_UNREACHABLE, _NOP, _BLOCK, _LOOP, _ELSE, _END, _RETURN, _DROP})
 _NO_RESULT, _LONG_REFERENCE_TYPE, _FUNCTION_TYPE = 0x40, 0x63, 0x60
 
@@ -81,7 +89,7 @@ _INSTRUCTIONS: dict[int, tuple[int, int]] = {
         ((0x20, 0x23, 0x3F, 0x41, 0x42, 0xD0, 0xD2, _TABLE_SIZE), 1, 1),  # get, memory.size, integers, references
         ((0x21, 0x24), 1, -1),  # local.set, global.set
         ((0x22, 0x25), 1, 0),  # local.tee, table.get
-        ((0x26,), 1, -2),  # table.set
+        ((_TABLE_SET,), 1, -2),
         (range(0x28, 0x36), 2, 0),  # loads
         (range(0x36, 0x3F), 2, -2),  # stores
         ((_F32_CONST, _F64_CONST), 0, 1),
@@ -164,7 +172,7 @@ def _rewrite_exports(sections: dict[int, bytes], declared: Declarations, first_g
     if hidden_functions:  # `ref.func` may name a function only if it is exported or in a segment
         _append(sections, binary.ELEMENT, [_DECLARATIVE_SEGMENT + encode_vector(hidden_functions)])
     for index, counter in enumerate((FUEL_EXPORT, STACK_EXPORT, REFUSED_PAGES_EXPORT), first_global):
-        exports.append(with_size(counter.encode()) + bytes([_EXPORTED_GLOBAL]) + encode_leb(index))
+        exports.append(_export_global(counter, index))
     if binary.START in sections:
         exports.append(with_size(START_EXPORT.encode()) + bytes([_EXPORTED_FUNCTION]) + sections.pop(binary.START))
     sections[binary.EXPORT] = encode_vector(exports)
@@ -175,7 +183,7 @@ def _rewrite_functions(sections: dict[int, bytes], declared: Declarations, first
     reader.number()
     # The block around a function's instructions has its results. Several results need an entry in the type section.
     block_types: dict[tuple[int, ...], bytes] = {}
-    bodies = []
+    bodies, written_globals, is_reversible = [], {*range(first_global, first_global + 3)}, True
     for type_index in declared.functions[declared.imports :]:
         parameters, results = declared.types[type_index]
         if results not in block_types:
@@ -186,7 +194,16 @@ def _rewrite_functions(sections: dict[int, bytes], declared: Declarations, first
                 block_types[results] = bytes(results or [_NO_RESULT])
         rewriter = _FunctionRewriter(reader.take(reader.number()), declared, len(parameters), first_global=first_global)
         bodies.append(with_size(rewriter.rewrite(block_types[results], result_count=len(results))))
+        written_globals |= rewriter.written_globals
+        is_reversible &= rewriter.is_reversible
     sections[binary.CODE] = encode_vector(bodies)
+    if is_reversible and len(written_globals) <= _MAX_STATE_GLOBALS:
+        names = (f"{STATE_EXPORT}{number}" for number in range(len(written_globals)))
+        _append(sections, binary.EXPORT, [*map(_export_global, names, sorted(written_globals))])
+
+
+def _export_global(name: str, index: int) -> bytes:
+    return with_size(name.encode()) + bytes([_EXPORTED_GLOBAL]) + encode_leb(index)
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +237,8 @@ class _FunctionRewriter:
         self._blocks: list[_Block] = []
         self._unpaid = self._height = self._max_height = 0
         self._makes_calls = False
+        self.written_globals: set[int] = set()
+        self.is_reversible = True
 
     def rewrite(self, block_type: bytes, *, result_count: int) -> bytes:
         """Return the new body. ``block_type`` is the encoded type of a block that has the function's results."""
@@ -247,6 +266,10 @@ class _FunctionRewriter:
         opcode, operand = self._read_instruction()
         instruction = self._body[start : self._offset]
         self._height += _INSTRUCTIONS[opcode][1]
+        if opcode == _GLOBAL_SET[0]:
+            self.written_globals.add(operand)
+        elif opcode in _IRREVERSIBLE:
+            self.is_reversible = False
         if opcode not in _FREE:
             self._unpaid += 1
         if opcode <= _CALL_INDIRECT:

@@ -161,6 +161,9 @@ class FastDraft(StateDraft):
             self._save_rows()
         return super().tree_with(kinds)
 
+    def overlay(self, kinds: Iterable[type[Record]]) -> None:
+        """Leave reads to Python, because the rows in ``rows`` change without the draft."""
+
     def tree(self) -> Tree:
         """Return the whole state. Call this only between blocks."""
         return self.tree_for(b"")

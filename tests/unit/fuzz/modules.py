@@ -10,7 +10,7 @@ from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifest
-from agentworld_core.world.modules.output import Trigger, encode_input, parse_output, split_batch_output
+from agentworld_core.world.modules.output import OutputParser, Trigger, encode_input, split_batch_output
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
@@ -122,7 +122,7 @@ class _ExampleModule:
 
     def take_output(self, data: bytes) -> None:
         """Parse the bytes as the output of a call."""
-        parse_output(self._manifest, data, stage=self._stage, trigger=self._triggers[0], rules=MAX_PROTOCOL_VERSION)
+        OutputParser(self._manifest, MAX_PROTOCOL_VERSION).parse(data, self._stage, self._triggers[0])
 
     def take_input(self, data: bytes) -> None:
         """Call the module with arbitrary input. The call may fail, but it must not crash the node."""

@@ -24,7 +24,15 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
-from agentworld_core.messages import PRECOMMIT, ActionEnvelope, BlockBundle, Directory, Parameters, genesis_module
+from agentworld_core.messages import (
+    PRECOMMIT,
+    ActionEnvelope,
+    BlockBundle,
+    Directory,
+    Genesis,
+    Parameters,
+    genesis_module,
+)
 from agentworld_core.signing import add_signature, sign
 from agentworld_core.world.actions import check_envelope, make_action, sign_action
 from agentworld_core.world.modules.sandbox import Sandbox
@@ -83,16 +91,17 @@ def scenario_of(seed: int) -> Scenario:
 
 @dataclass(frozen=True)
 class GeneratedBlock:
-    """A committed block, the chain before it, and its execution."""
+    """A committed block, its world's genesis, the chain before it, and its execution."""
 
+    genesis: Genesis
     parent: ChainState
     bundle: BlockBundle
     execution: Execution
 
 
-def generate_blocks(seed: int, sandbox: Sandbox) -> Iterator[GeneratedBlock]:
-    """Yield the blocks of the world of a seed."""
-    rng, scenario = random.Random(seed), scenario_of(seed)
+def generate_blocks(seed: int, sandbox: Sandbox, scenario: Scenario | None = None) -> Iterator[GeneratedBlock]:
+    """Yield the blocks of the world of a seed, by default in that seed's own scenario."""
+    rng, scenario = random.Random(seed), scenario or scenario_of(seed)
     inputs = Inputs(
         rng,
         version=scenario.version,
@@ -101,20 +110,21 @@ def generate_blocks(seed: int, sandbox: Sandbox) -> Iterator[GeneratedBlock]:
         bounded_state=scenario.last_version >= 4,
         agent_keys=scenario.last_version >= 5,
     )
-    chain = _create_chain(seed, inputs, sandbox)
+    genesis = _create_genesis(seed, inputs, scenario)
+    chain = chain_from_genesis(genesis, sandbox=sandbox)
     upgrade_height = rng.randint(BLOCKS // 5, BLOCKS // 3)
     last_nonce = 0
     for height in range(1, BLOCKS + 1):
         inputs.version = read_rules(chain.tree)
         requests = inputs.block(chain.tree)
-        actions = _sign_all(rng, requests, first_nonce=last_nonce + 1)
+        actions = sign_all(rng, requests, first_nonce=last_nonce + 1)
         last_nonce += len(requests)
         directory = None
         if scenario.upgrade_to is not None and height == upgrade_height:
             changes = DirectoryChanges(rules=scenario.upgrade_to)
             directory = next_directory(chain.directory_at(height), changes, now_ms=chain.time_ms)
             directory = add_signature(directory, key_of(AUTHOR))
-        block = _commit(chain, actions, directory, time_ms=chain.time_ms + rng.choice([0, 1, 1000, 10**9]))
+        block = commit(genesis, chain, actions, directory, time_ms=chain.time_ms + rng.choice([0, 1, 1000, 10**9]))
         yield block
         chain = block.execution.chain_after(block.bundle.block)
 
@@ -124,8 +134,7 @@ def block_hashes(seed: int) -> list[str]:
     return [block_hash_of(block.bundle.block) for block in generate_blocks(seed, engine())]
 
 
-def _create_chain(seed: int, inputs: Inputs, sandbox: Sandbox) -> ChainState:
-    scenario = scenario_of(seed)
+def _create_genesis(seed: int, inputs: Inputs, scenario: Scenario) -> Genesis:
     modules = []
     if scenario.modules:
         # A genesis lists modules in the order of their ids. The fourth echo module can only come by governance.
@@ -146,11 +155,10 @@ def _create_chain(seed: int, inputs: Inputs, sandbox: Sandbox) -> ChainState:
         parameters = dataclasses.replace(parameters, max_state_bytes=min(STATE_LIMITS))
     if scenario.version >= 4 and seed // len(SCENARIOS) % 2 == 0:
         parameters = dataclasses.replace(parameters, random_seed=str(seed), fuel_limit=20_000_000)
-    genesis = solo_genesis(WORLD, VALIDATOR, key_of(AUTHOR), parameters=parameters, created_at_ms=0, modules=modules)
-    return chain_from_genesis(genesis, sandbox=sandbox)
+    return solo_genesis(WORLD, VALIDATOR, key_of(AUTHOR), parameters=parameters, created_at_ms=0, modules=modules)
 
 
-def _sign_all(rng: random.Random, requests: list[Request], *, first_nonce: int) -> list[ActionEnvelope]:
+def sign_all(rng: random.Random, requests: list[Request], *, first_nonce: int) -> list[ActionEnvelope]:
     """Sign the requests, a few with a wrong nonce or key, and leave out those that no gateway would accept."""
     actions: dict[str, ActionEnvelope] = {}
     for next_nonce, (actor_id, kind, payload) in enumerate(requests, first_nonce):
@@ -168,8 +176,8 @@ def _sign_all(rng: random.Random, requests: list[Request], *, first_nonce: int) 
     return list(actions.values())
 
 
-def _commit(
-    chain: ChainState, actions: list[ActionEnvelope], directory: Directory | None, *, time_ms: int
+def commit(
+    genesis: Genesis, chain: ChainState, actions: list[ActionEnvelope], directory: Directory | None, *, time_ms: int
 ) -> GeneratedBlock:
     """Build and certify the next block. Unlike `solo_block`, this can carry a membership directory."""
     height = chain.next_height
@@ -186,7 +194,7 @@ def _commit(
         block_hash=block_hash_of(block),
     )
     bundle = BlockBundle(block=block, batch=batch, certificate=build_certificate([sign(vote, VALIDATOR)]))
-    return GeneratedBlock(chain, bundle, execution)
+    return GeneratedBlock(genesis, chain, bundle, execution)
 
 
 # Worlds with a script are not pinned: the code that a script is compiled to may change from release to release.

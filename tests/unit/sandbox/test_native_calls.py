@@ -23,6 +23,7 @@ from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 from agentworld_sandbox import WasmSandbox, invocation
 from agentworld_sandbox.scripts import build_script
+from agentworld_sandbox.slots import Slot
 from tests.effort import few_of
 from tests.prerequisites import NO_NATIVE, needs_linux
 from tests.unit.sandbox.random_scripts import Players, random_calls, random_script
@@ -175,14 +176,15 @@ def test_a_start_function_that_reads_falls_back_to_python(sandbox: WasmSandbox) 
 def test_a_call_that_timed_out_in_rust_gets_no_new_timeout_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     impatient = WasmSandbox(max_fuel=10**15)
     ticks = []
-    monkeypatch.setattr(invocation, "call_module", lambda *given: ticks.append(native.call_module(*given)) or ticks[-1])
+    call_in_rust = Slot.call
+    monkeypatch.setattr(Slot, "call", lambda *given: ticks.append(call_in_rust(*given)) or ticks[-1])
     code = wasm(f"""(module (memory (export "memory") 1) {BUMP}
       (func (export "reduce") (param i32 i32) (result i64) (loop $again (br $again)) (unreachable)))""")
     impatient.load(content_id(code), code)
     limits = dataclasses.replace(LIMITS, fuel=10**15)
     with pytest.raises(SandboxFault, match="watchdog"):
         impatient.call(ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=limits, timeout_ms=20))
-    assert ticks == [(None, 0)]
+    assert ticks == [0]
 
 
 @pytest.mark.usefixtures("native_only")
@@ -217,14 +219,15 @@ def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
         create_call(sandbox, "read", PAGE, 7, 100, 9, world=world),
         create_call(sandbox, "read", 0, 7, 100, 9, world=failing),
     ]
-    compiled = sandbox._loaded[content_id(HOST_CALLER), True]
-    addresses = compiled.engine.address, compiled.address
+    own = WasmSandbox()  # the shared one may keep an instance in each place of its pool
+    own.load(content_id(HOST_CALLER), HOST_CALLER)
+    slot = native.library.Slot(*own._loaded[content_id(HOST_CALLER), True].addresses)
 
     def left_by(count: int) -> list[int]:
         for _ in range(count):
             for call in calls:
                 with contextlib.suppress(RuntimeError):
-                    native.call_module(*addresses, call, 9)
+                    slot.call(call, 9, None)
         for table in (world, failing):
             table.asked.clear()
         failing.error.__traceback__ = None
@@ -236,7 +239,7 @@ def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
     before, size = left_by(500), pages()
     assert left_by(5000) == before
     assert pages() - size < 1000
-    assert native.call_module(*addresses, calls[0], 9)[0]
+    assert slot.call(calls[0], 9, None)[0]
 
 
 def test_the_extension_does_not_bind_to_another_version_or_layout_of_wasmtime() -> None:

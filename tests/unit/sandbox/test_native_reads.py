@@ -66,7 +66,7 @@ def random_world(seed: int) -> StateReader:
         draft.put(NearRecord([1, rng.randrange(9)]), *rng.choices(NAMES, k=2))
         draft.remove(RowRecord, *rng.choices(NAMES, k=2))
         if rng.random() < 0.5:
-            reader.native_root()
+            reader.overlay()
         if rng.random() < 0.3:
             draft.undo()
     return reader
@@ -99,7 +99,7 @@ def test_random_reads_and_scans_have_the_same_output_and_fuel(sandbox: WasmSandb
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(native, "library", None)
         in_python = random_world(seed)
-    assert in_python.native_root() is None
+    assert in_python.overlay() is None
     outcomes: Counter[str] = Counter()
     for _ in range(300):
         start, end = [random_key(rng) + rng.choice([b""] * 6 + [b"\xff", b"0", b"x" * 110]) for _ in range(2)]
@@ -153,8 +153,31 @@ def test_a_read_set_detects_each_change_that_the_call_would_see(
         draft.remove(RowRecord, "a", key)
     else:
         draft.put(RowRecord(row), "a", key)
-    root = world.native_root()
-    assert (answer.read.reads_match(root) and answer.read.scans_match(root)) == matches
+    assert answer.read.matches(world.overlay()) == matches
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_scans_in_rust_follow_many_deletions_insertions_and_undos(sandbox: WasmSandbox, seed: int) -> None:
+    """The overlay moves its changes into its tree when a scan has stepped over many deleted keys."""
+    rng, keys = random.Random(seed), [f"t/{number:03}" for number in range(200)]
+    draft = StateDraft(Tree.of({RowRecord.key("a", key): b"\x00" for key in keys[::2]}))
+    world = StateReader(draft)
+    call = create_call(sandbox, "scan", world)
+    for _ in range(150):
+        draft.mark()
+        first, data = rng.randrange(200), rng.choice([None, None, rng.randbytes(3)])
+        for key in keys[first : first + rng.choice([1, 3, 40])]:
+            draft.put(RowRecord(data), "a", key) if data else draft.remove(RowRecord, "a", key)
+        start, end = (RowRecord.key("a", key) for key in rng.sample(keys, 2))
+        room = rng.choice([0, 100, 1000])
+        question = encode_question(start, end, room)
+        for _ in range(rng.choice([1, 2])):
+            page = world.scan(start, end, room)[0]
+            output = struct.pack("<i", len(page)) + (page if len(page) <= room else b"")
+            assert call_alone(sandbox, call, question).output.startswith(output)
+            assert speculate(sandbox, call, [question])[0].output.startswith(output)
+            if rng.random() < 0.3:
+                draft.undo()
 
 
 @pytest.mark.parametrize("entry", ["read", "scan"])

@@ -209,15 +209,55 @@ def test_speculative_scans_see_the_rows_that_earlier_calls_have_changed(queue_wo
     assert [receipt.results["line"] for receipt in queue_world.step(actions)[12:]] == keys
 
 
+@pytest.fixture
+def calls(monkeypatch):
+    """The length of each run of calls, and 1 for each single call."""
+    lengths, call, call_in_a_row = [], WasmSandbox.call, WasmSandbox.call_in_a_row
+    monkeypatch.setattr(WasmSandbox, "call", lambda *args: lengths.append(1) or call(*args))
+    monkeypatch.setattr(
+        WasmSandbox, "call_in_a_row", lambda *args, **kw: lengths.append(len(args[2])) or call_in_a_row(*args, **kw)
+    )
+    return lengths
+
+
 @needs_native
-def test_a_kind_whose_scan_was_stale_is_not_speculated_again_in_the_step(queue_world, monkeypatch):
-    ada, runs, call_in_a_row = queue_world.agent("ada"), [], WasmSandbox.call_in_a_row
-    monkeypatch.setattr(WasmSandbox, "call_in_a_row", lambda *args, **kw: runs.append(1) or call_in_a_row(*args, **kw))
-    actions = []
-    for x in [500, 0] * 5:
+def test_a_kind_whose_scans_are_always_stale_is_not_speculated_again_in_the_step(queue_world, calls):
+    ada, actions = queue_world.agent("ada"), []
+    for x in [500, 0] * 10:
         actions += ada.action("agent.move", to=[x, 0]), ada.action("queue.look")
-    assert [receipt.results["line"] for receipt in queue_world.step(actions)[1::2]] == [0, 1] * 5
-    assert len(runs) == 1
+    assert [receipt.results["line"] for receipt in queue_world.step(actions)[1::2]] == [0, 1] * 10
+    assert [length for length in calls if length > 1] == [8]
+
+
+@needs_native
+def test_a_stale_result_leaves_the_later_results_of_its_run_in_use(queue_world, calls):
+    ada = queue_world.agent("ada")
+    actions = [ada.action("queue.push", key="a"), ada.action("agent.move", to=[500, 0]), ada.action("queue.look")]
+    actions += [ada.action("queue.push", key=key) for key in "bcd"]
+    assert queue_world.step(actions)[2].results["line"] == 0
+    assert calls == [5, 1]
+
+
+@needs_native
+@pytest.mark.parametrize("completed", [3, 0], ids=["between two calls", "in the first call"])
+def test_a_pause_that_ends_a_run_does_not_end_speculation(queue_world, calls, monkeypatch, completed):
+    ada, call_in_a_row = queue_world.agent("ada"), WasmSandbox.call_in_a_row
+
+    def pause_in_the_first_run(*args, **options):
+        results = call_in_a_row(*args, **options)
+        return results[:completed] if len(calls) == 1 else results
+
+    monkeypatch.setattr(WasmSandbox, "call_in_a_row", pause_in_the_first_run)
+    assert all(receipt.ok for receipt in queue_world.step([ada.action("queue.push", key=str(n)) for n in range(40)]))
+    assert calls.count(1) <= 1
+
+
+@needs_native
+@pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")
+def test_a_kind_whose_calls_keep_failing_is_not_speculated_again_in_the_step(queue_world, calls):
+    ada = queue_world.agent("ada")
+    assert not any(receipt.ok for receipt in queue_world.step([ada.action("queue.pop") for _ in range(20)]))
+    assert [length for length in calls if length > 1] == [8, 4, 2]
 
 
 @pytest.mark.slow

@@ -26,6 +26,7 @@ class Route:
     modules: tuple[ModuleManifest, ...]
     rule_count: int
     globs: tuple[Rule, ...]
+    module_ids: frozenset[str]
 
     def fuel(self, trigger: Trigger) -> int:
         """Return the fuel that is charged for deciding which of these modules receive an action or event.
@@ -57,7 +58,8 @@ class Router:
             modules = tuple([module for module, _ in subscribers])
             rules = [rule for _, filters in subscribers for item in filters for rule in (*item.every, *item.some)]
             globs = tuple([rule for rule in rules if rule.operator == "glob"])
-            route = self._routes[stage, kinds] = Route(stage, subscribers, modules, len(rules), globs)
+            module_ids = frozenset([module.module_id for module in modules])
+            route = self._routes[stage, kinds] = Route(stage, subscribers, modules, len(rules), globs, module_ids)
         return route
 
     def subscribers(self, route: Route, trigger: Trigger) -> Sequence[ModuleManifest]:

@@ -19,9 +19,10 @@ READABLE: dict[str, type[Record]] = {
 """The record classes that modules may read, by the first segment of their keys.
 
 All other records are internal to the kernel and may change. ``native/src/reading.rs`` has the same list, and answers
-the reads and scans of speculative calls as ``StateReader`` does.
+reads and scans as ``StateReader`` does.
 """
 
+_READABLE_CLASSES = tuple(READABLE.values())
 _TWO_NAME_PREFIXES = frozenset([word for word, kind in READABLE.items() if kind.KEY.count("{}") == 2])
 _ENTRY_HEADER_BYTES = 9  # upper bound for the CBOR headers of one key and its value
 
@@ -40,14 +41,9 @@ class StateReader:
         self._objects: dict[str, tuple[Record, bytes]] = {}
         self.used = False
 
-    def native_root(self) -> native.TreeNode | None:
-        """Return the root of a state tree that the Rust extension can read directly, with all readable records current.
-
-        Returns None if the extension is not installed or does not store this state.
-        """
-        if native.library is None:
-            return None
-        return self._draft.tree_with(READABLE.values()).native_root
+    def overlay(self) -> native.Overlay | None:
+        """Return the current state in the form that the Rust extension reads directly, or None if it cannot."""
+        return self._draft.overlay(_READABLE_CLASSES)
 
     def read(self, key: bytes) -> bytes | None:
         """Return the encoded value of a state key, or None if the key is absent or modules may not read it."""

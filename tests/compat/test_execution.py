@@ -1,0 +1,82 @@
+"""A differential fuzzer: generated worlds give the same hashes, receipts and fuel as with the source of 0.4.0.
+
+`EXECUTION_SEEDS=1000 make compat ARGS='-k test_execution'` runs the first thousand seeds.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld.modules import engine
+from agentworld_core import native
+from agentworld_core.codec import encode
+from tests.archives import extract
+from tests.bench.processes import build_environment
+from tests.compat import execute_blocks as program
+from tests.effort import seeds
+from tests.unit.generated.crowd import generate_crowd
+from tests.unit.generated.world import SCENARIOS, Scenario, generate_blocks
+
+RELEASE, VERSION = "d09390d0", 6
+ROOT = Path(__file__).parents[2]
+NEWEST_SCENARIOS = [
+    Scenario(version=VERSION, script=True),
+    Scenario(version=VERSION, batches=True),
+    Scenario(version=5, upgrade_to=VERSION),
+]
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """A function that executes blocks in a process with the release's source, which has no Rust extension."""
+    packed = subprocess.run(["git", "archive", RELEASE, "node"], cwd=ROOT, capture_output=True, check=False)
+    if packed.returncode:
+        pytest.skip(f"this copy of the repository lacks commit {RELEASE}; run `git fetch --unshallow`")
+    source = tmp_path_factory.mktemp("release")
+    extract(packed.stdout, source)
+    (source / "node/agentworld_native.py").write_text("raise ImportError")
+    environment = build_environment([source / "node"])
+    locate = [sys.executable, "-c", "import agentworld_core; print(agentworld_core.__file__)"]
+    assert subprocess.check_output(locate, env=environment, text=True, timeout=60).startswith(str(source))
+    command = [sys.executable, "-P", program.__file__]
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+
+        def execute(encodings):
+            print(*(data.hex() for data in encodings), file=child.stdin, flush=True)
+            assert select.select([child.stdout], [], [], 300)[0], "the release has not answered"
+            return json.loads(child.stdout.readline())
+
+        yield execute
+        child.kill()
+
+
+def compare(blocks, release, monkeypatch):
+    encodings = [encode(blocks[0].genesis), *(encode(block.bundle) for block in blocks)]
+    expected = release(encodings)
+    assert program.execute_blocks(encodings) == expected
+    assert len(expected) == len(blocks)
+    if native.library is not None:
+        monkeypatch.setattr(native, "library", None)
+        assert program.execute_blocks(encodings) == expected, "the results differ without the Rust extension"
+
+
+@pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 51, few=0, some=len(NEWEST_SCENARIOS)))
+def test_generated_worlds_have_the_results_of_the_release(seed, release, monkeypatch):
+    scenarios = [*NEWEST_SCENARIOS, *SCENARIOS]
+    compare(list(generate_blocks(seed, engine(), scenarios[seed % len(scenarios)])), release, monkeypatch)
+
+
+@pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 18, few=0, some=3))
+def test_generated_crowds_have_the_results_of_the_release(seed, release, monkeypatch):
+    blocks = list(generate_crowd(seed, engine(), version=VERSION))
+    codes = {receipt.code for block in blocks for receipt in block.execution.receipts}
+    assert codes >= {"", "denied"}
+    compare(blocks, release, monkeypatch)
