@@ -6,6 +6,7 @@ import atexit
 import functools
 import os
 from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,10 +20,14 @@ from agentworld_client.util.extras import how_to_install
 from agentworld_client.util.input_files import read_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
+from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.genesis_modules import check_module
+from agentworld_core.world.modules.provenance import have_same_source
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
 from agentworld_core.world.modules.script_names import file_of
+
+RECORDED_BUILDS = ContextVar[tuple[bytes, ...]]("recorded_builds", default=())
+"""Code that replaces a new build of the same source. A recorded study sets it while its world is created."""
 
 
 class ScriptSource(NamedTuple):
@@ -91,6 +96,9 @@ def build_module(module: LoadedModule, *, native: bool) -> GenesisModule:
         return module
     built, found = build_quietly(module, native=native)
     issue_warnings(found)
+    for code in RECORDED_BUILDS.get():
+        if have_same_source(code, built.code):
+            return genesis_module({**manifest_of(built, "modules"), "wasm_hash": content_id(code)}, code)
     return built
 
 

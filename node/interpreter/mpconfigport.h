@@ -1,6 +1,7 @@
 /* The MicroPython configuration for rules: the language and its built-in types, without any access to the host. */
 #include <port/mpconfigport_common.h>
 #include "heap.h"
+#include "names.h"
 
 #define MICROPY_CONFIG_ROM_LEVEL (MICROPY_CONFIG_ROM_LEVEL_EXTRA_FEATURES)
 #define MICROPY_ENABLE_COMPILER (1)

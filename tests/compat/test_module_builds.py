@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from agentworld_control.modules import provenance
 from agentworld_control.modules.build import BuiltModule, decode_build_output
+from agentworld_core.world.modules import provenance
 from agentworld_supervisor.module_build import build_source
 from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5
 from tests.counter import CODE
@@ -75,7 +75,7 @@ def test_the_current_build_names_its_interpreter_and_covers_imports_and_paramete
 
     module = build()
     # A new interpreter needs an entry with its fingerprint in provenance._RELEASES.
-    assert module.built_by == [*provenance._RELEASES.values()][-1], provenance.interpreter_fingerprint(module.code)
+    assert module.built_by == provenance.CURRENT_RELEASE, provenance.interpreter_fingerprint(module.code)
     assert not provenance.have_same_source(module.code, build(b"BASE = 2\n").code)
     assert not provenance.have_same_source(module.code, build(TAX=2).code)
 

@@ -39,10 +39,18 @@ def test_released_studies_rerun_and_resume_without_asking_again(tmp_path):
     script = runpy.run_path(str(tmp_path / "dice_study.py"))
     study, state_root = script["study"], (tmp_path / "state-root").read_text()
     assert study.rerun(tmp_path / "finished").world.state_root == state_root
-    for name, missing_answers in (("finished", 0), ("interrupted", 2)):
-        model = script["Model"]()
-        assert study.run(tmp_path / name, model).world.state_root == state_root
-        assert model.requests == missing_answers
+    finished = study.run(tmp_path / "finished", model := script["Model"]())
+    assert (finished.world.state_root, model.requests) == (state_root, 0)
+
+    # An interrupted study has no archive with the release's build of the rules, so only its results are the same.
+    resumed = study.run(tmp_path / "interrupted", model := script["Model"]())
+    assert model.requests == 2
+    assert resumed.world.module_state("dice") == finished.world.module_state("dice")
+    study.rerun(tmp_path / "interrupted")
+
+    (tmp_path / "finished/world.tar").write_bytes(b"damaged")
+    repaired = study.run(tmp_path / "finished", model := script["Model"]())
+    assert (repaired.world.module_state("dice"), model.requests) == (finished.world.module_state("dice"), 0)
 
 
 @pytest.mark.slow

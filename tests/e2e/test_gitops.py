@@ -18,8 +18,8 @@ import pytest
 
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_control.modules import provenance
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.world.modules import provenance
 from tests.e2e.kube import SYSTEM, TIMEOUT_SECONDS, Body, Cluster, Namespace, signal_pod, wait_until
 from tests.e2e.plugin import run_plugin
 from tests.e2e.town import HARVEST, MODULES, RULES, BackedUpTown, Town
@@ -82,7 +82,7 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
     status = town.module()
     row = town.namespace.kubectl("get", "worldmodule", "town", "--no-headers").split()
     assert {"True", status["version"], status["sourceHash"][:12], str(status["sinceHeight"])} <= set(row)
-    assert status["builtBy"] == [*provenance._RELEASES.values()][-1]
+    assert status["builtBy"] == provenance.CURRENT_RELEASE
 
 
 def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town: Town, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ import random
 from pathlib import Path
 from typing import NamedTuple
 
+from agentworld.modules import RECORDED_BUILDS
 from agentworld.studies.answers import Question, RecordedAnswers
 from agentworld.studies.design import Design, create_world
 from agentworld.studies.journal import Answer, PlayedTurn
@@ -22,6 +23,7 @@ from agentworld.studies.prompts import (
     build_response_format,
     describe_lost_turn,
 )
+from agentworld.studies.recorded_builds import read_recorded_builds
 from agentworld.studies.responses import read_response
 from agentworld.studies.seats import Observation, Seat, limit_public_events
 from agentworld.world import PROTOCOL_VERSION, World
@@ -42,10 +44,12 @@ class Played(NamedTuple):
 
 async def play(design: Design, answers: RecordedAnswers, *, transcripts: Path) -> Played:
     """Play from round 1, and write the sealed transcripts to an empty directory."""
-    # The state root that a rerun compares depends on the protocol version.
+    # The state root that a rerun compares depends on the protocol version, and on the build of the rules.
     version = answers.record.setup["protocol_version"] if answers.record.answers else PROTOCOL_VERSION.get()
     context = contextvars.copy_context()
     context.run(PROTOCOL_VERSION.set, version)
+    if answers.record.answers:
+        context.run(RECORDED_BUILDS.set, await read_recorded_builds(answers.record.path.parent, answers.display))
     world = context.run(create_world, design)
     tools = [*(design.tools or ()), "-wait"]
     if not all(pattern.startswith("-") for pattern in tools):

@@ -15,13 +15,13 @@ from collections.abc import Mapping
 
 from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS
 from agentworld_client.governance import manifest_for
-from agentworld_control.modules.provenance import release_of
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.apply import MAX_ARTIFACT_BYTES
 from agentworld_core.world.modules.governance import MAX_CHANGES_BYTES
+from agentworld_core.world.modules.provenance import release_of
 
 MAX_OUTPUT_BYTES = 6 * 1024 * 1024
 MAX_ERROR_LENGTH = 1500

@@ -11,7 +11,7 @@ from agentworld_client.governance import read_record
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision
 from agentworld_control.modules.ledger import read_module, read_registry
-from agentworld_control.modules.provenance import have_same_source
+from agentworld_core.world.modules.provenance import have_same_source
 from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord
 
 

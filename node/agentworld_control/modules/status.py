@@ -10,7 +10,6 @@ from agentworld_control import conditions
 from agentworld_control.conditions import DEGRADED, READY, TRUE, Condition, false, true
 from agentworld_control.modules.observed import ObservedModules, describe_failures
 from agentworld_control.modules.plan import Deployment
-from agentworld_control.modules.provenance import describe_missing_fixes
 from agentworld_control.proposals.serving import GatewayWait
 from agentworld_control.proposals.status import (
     SUSPENDED_REASONS,
@@ -20,6 +19,7 @@ from agentworld_control.proposals.status import (
     local_conditions,
 )
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
+from agentworld_core.world.modules.provenance import describe_missing_fixes
 
 _REAPPLY = f"change the source, or set the annotation {REAPPLY_ANNOTATION} to a new value"
 _DEACTIVATE = "run `agentworld module deactivate {} --reason TEXT`, or recreate the WorldModule to keep the module"

@@ -86,7 +86,7 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
         size = 0
     if size < schema.get(min_keyword, size) or size > schema.get(max_keyword, size):
         return False
-    item_schema = _item_schema(schema)
+    item_schema = _item_schema(schema) if python_type is list or python_type is dict else None
     if not item_schema:
         return True
     items = value if python_type is list else value.values()

@@ -18,11 +18,18 @@ from agentworld_core.world.modules.sandbox import InvalidModule, sections_of
 UNKNOWN_RELEASE = "unknown"
 """Stands for a release that is newer than this one, or for a development version."""
 
-_RELEASES = {"05d59f99c15d6a05": "0.2.0", "f09a2c290cc0cde5": "0.3.0", "48eb18223800613b": "0.4.0"}
+_RELEASES = {
+    "05d59f99c15d6a05": "0.2.0",
+    "f09a2c290cc0cde5": "0.3.0",
+    "48eb18223800613b": "0.4.0",
+    "5bfd9a03883e3329": "0.5.0",
+}
 """The first release with each interpreter, by its fingerprint.
 
-0.5.0 builds the same bytes as 0.4.0. The builds that report 0.1.0 have several interpreters.
+The builds that report 0.1.0 have several interpreters.
 """
+CURRENT_RELEASE = [*_RELEASES.values()][-1]
+"""The release that new builds report."""
 
 _FIXED_IN_0_3 = "refusals can reveal secret field names, and an overlong value uses up the fuel of a call"
 _MISSING_FIXES = {"0.1.0": f"`chance` is predictable, {_FIXED_IN_0_3}", "0.2.0": _FIXED_IN_0_3}
