@@ -1,7 +1,7 @@
 """The cost of instantiating a module that the engine does not charge as fuel: its element segments.
 
-Each call may need a new instance, which copies all passive element segments. With 200,000 elements, a call of 11 fuel takes
-20 ms. The engine also compiles code for each element.
+Each call may need a new instance, which copies all passive element segments. With 200,000 elements, a call of 11 fuel
+takes 20 ms. The engine also compiles code for each element.
 """
 
 from __future__ import annotations
