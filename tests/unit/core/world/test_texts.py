@@ -61,11 +61,11 @@ UNHASHED_ERRORS = {
     "StateMismatch",
     "WrongWorld",
 }
-# These files check scripts, descriptions and a genesis before any block exists, raise only InvalidModule, or call
-# views, which are no part of a block.
+# These files check scripts, descriptions and a genesis before any block exists, raise only InvalidModule, describe
+# builds for a status, or call views, which are no part of a block.
 UNHASHED_FILES = {
     f"{WORLD}modules/{name}.py"
-    for name in ("description", "genesis_modules", "rule_schema", "sandbox", "script_names", "views")
+    for name in ("description", "genesis_modules", "provenance", "rule_schema", "sandbox", "script_names", "views")
 }
 # These functions and constants serve only gateways, status output and the documentation.
 UNHASHED_DEFINITIONS = {
