@@ -1,7 +1,9 @@
-"""Upgrade the chart from a release without WorldModules, while a World is under load."""
+"""Upgrade the chart from earlier releases, while a World is under load."""
 
 from __future__ import annotations
 
+import json
+import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +16,7 @@ from tests.e2e.kube import (
     REGISTRY,
     REPOSITORY,
     SYSTEM,
+    TIMEOUT_SECONDS,
     VERSION,
     Cluster,
     Namespace,
@@ -21,21 +24,25 @@ from tests.e2e.kube import (
     own_container,
     world,
 )
-from tests.e2e.test_faults import checked_traffic
+from tests.e2e.plugin import run_plugin
+from tests.e2e.test_faults import checked_traffic, wait_for_commit
+from tests.e2e.test_restore import PORT
 from tests.e2e.test_roll import uids, wait_rolled
-from tests.e2e.town import Town
+from tests.e2e.town import BackedUpTown, Town
+from tests.e2e.traffic import Traffic, assert_in_order
+from tests.integration.buckets import serving
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
-RELEASE = "25bdcd97"
+WORLD = "gitops/world.yaml"
 
 
 @pytest.fixture
-def release(tmp_path: Path) -> Path:
-    """A checkout of the release, whose images build without the optional Rust extension to save minutes."""
-    packed = subprocess.run(["git", "archive", RELEASE], cwd=REPOSITORY, capture_output=True, check=False)
+def release(tmp_path: Path, commit: str) -> Path:
+    """A checkout of a release, whose images build without the optional Rust extension to save minutes."""
+    packed = subprocess.run(["git", "archive", commit], cwd=REPOSITORY, capture_output=True, check=False)
     if packed.returncode:
-        pytest.skip(f"this copy of the repository lacks commit {RELEASE}; run `git fetch --unshallow`")
+        pytest.skip(f"this copy of the repository lacks commit {commit}; run `git fetch --unshallow`")
     extract(packed.stdout, tmp_path / "release")
     dockerfile = tmp_path / "release/Dockerfile"
     dockerfile.write_bytes(dockerfile.read_bytes().replace(b"ARG NATIVE=yes", b"ARG NATIVE="))
@@ -43,16 +50,16 @@ def release(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def old_cluster(cluster: Cluster, release: Path) -> Iterator[Cluster]:
+def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluster]:
     """A second cluster with the release's chart, which would downgrade the Worlds of other tests on the shared one."""
     old = Cluster(f"{cluster.name}-old")
-    subprocess.run([release / "hack/cluster/cluster", "image", "--tag", RELEASE, *IMAGES], check=True)
+    subprocess.run([release / "hack/cluster/cluster", "image", "--tag", commit, *IMAGES], check=True)
     old.tool("down", "--purge")
     try:
         old.tool("up")
-        old.load_mirrored(*IMAGES.values(), *(image.replace(VERSION, RELEASE) for image in IMAGES.values()))
+        old.load_mirrored(*IMAGES.values(), *(image.replace(VERSION, commit) for image in IMAGES.values()))
         old.make_untidy()
-        values = f"global.imageRegistry={REGISTRY},image.tag={RELEASE},node.image.tag={RELEASE}"
+        values = f"global.imageRegistry={REGISTRY},image.tag={commit},node.image.tag={commit}"
         chart = str(release / "charts/agent-world")
         old.tool("helm", "install", "agent-world", chart, "-n", SYSTEM, "--create-namespace", "--set", values)
         old.wait_operator()
@@ -61,6 +68,7 @@ def old_cluster(cluster: Cluster, release: Path) -> Iterator[Cluster]:
         old.tool("down", "--purge")
 
 
+@pytest.mark.parametrize("commit", ["25bdcd97"])
 def test_chart_upgrade_loses_no_action_and_enables_world_modules(old_cluster: Cluster, tmp_path: Path) -> None:
     namespace = Namespace(old_cluster, "upgrade")
     namespace.create()
@@ -80,7 +88,72 @@ def test_chart_upgrade_loses_no_action_and_enables_world_modules(old_cluster: Cl
     assert images == {mirrored(IMAGES["node"])}
 
     with town.under_load():
-        town.edit("gitops/world.yaml", "replicas: 1", "replicas: 4")
+        town.edit(WORLD, "replicas: 1", "replicas: 4")
         town.wait_module()
         assert town.harvest("first") == 1
     town.verify_replay()
+
+
+@pytest.fixture
+def protected_town(old_cluster: Cluster, commit: str, tmp_path: Path) -> Iterator[BackedUpTown]:
+    """A town of the release with four validators, TLS, tokens, players and a backup. Its agents keep the old image."""
+    namespace, host = Namespace(old_cluster, "upgrade"), old_cluster.host_address()
+    namespace.create()
+    with serving(tmp_path / "store", PORT, host=host):
+        town = BackedUpTown(namespace, tmp_path / "repository", endpoint=f"http://{host}:{PORT}")
+        town.commit(WORLD, "replicas: 1", "replicas: 4")
+        town.commit("gitops/kustomization.yaml", f"newTag: {VERSION}", f"newTag: {commit}")
+        town.commit("gitops-tls/world.yaml", "      tokens:", "      players: {}\n      tokens:")
+        town.deploy()
+        town.wait_module()
+        town.wait_module(name="looks")
+        town.wait_ready()
+        yield town
+
+
+def print_ticket(town: Town, release: Path, directory: Path) -> str:
+    """Return a ticket that the release's plugin has signed."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", os.pathsep.join([str(release / "node"), str(release / "operator")]))
+        output = run_plugin(
+            town.namespace, directory, "share", "town", "--player=ada", f"--public={town.url}", "-ojson"
+        )
+    return json.loads(output)["tickets"][0]["token"]
+
+
+@pytest.mark.parametrize("commit", ["d09390d0"])
+def test_protected_town_loses_nothing_in_upgrades_of_software_and_protocol_and_restores_afterward(
+    protected_town: BackedUpTown, release: Path, tmp_path: Path
+) -> None:
+    town, namespace = protected_town, protected_town.namespace
+    genesis_hash, old_pods, module = town.status["genesisHash"], uids(town), town.module()["version"]
+    assert town.read("value", "rules") == {"number": 6}
+    ticket = print_ticket(town, release, tmp_path)
+
+    with town.under_load() as traffic, Traffic(town.url, **{**town.credentials, "token": ticket}) as player:
+        wait_for_commit(town, player)
+        namespace.cluster.install()
+        seconds = wait_rolled(town, old_pods)
+        town.wait_ready()
+        town.edit(WORLD, "spec:\n", "spec:\n  governance: {rules: 7}\n")
+        town.wait("the world has version 7", lambda: town.read("value", "rules") == {"number": 7})
+        wait_for_commit(town, player)
+        assert town.harvest("upgraded") == 1
+    print(f"rolled out in {seconds:.0f} s, with {len(traffic.committed + player.committed)} acknowledged actions")
+    assert traffic.refused == player.refused == []
+
+    height = town.read("tip").height
+    town.wait("the bucket has the block", lambda: town.status["storage"]["bucketHeight"] >= height)
+    namespace.cluster.kubectl("delete", "namespace", namespace.name, f"--timeout={TIMEOUT_SECONDS}s")
+    namespace.create()
+    town.deploy()
+    town.wait_module()
+    town.wait_ready()
+    town.wait("all validators have the history", lambda: town.status["storage"]["holders"] >= 4)
+
+    assert (town.status["genesisHash"], town.module()["version"]) == (genesis_hash, module)
+    assert town.read("value", "rules") == {"number": 7}
+    assert town.goods("upgraded") == town.harvest("restored") == 1
+    town.verify_replay()
+    for sender in (traffic, player):
+        assert_in_order(town.url, sender.committed, **town.credentials)

@@ -11,6 +11,7 @@ from typing import Any
 
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.player import agent_of_token, identify_world
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope
@@ -59,7 +60,8 @@ class Traffic:
 
     async def _act(self) -> None:
         async with GatewayClient(self._url, **self._options) as client:
-            agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id=_fresh_name())
+            world = await identify_world(client)
+            agent = Agent(keys.generate(), world_id=world.world_id, actor_id=agent_of_token(world) or _fresh_name())
             await self._submit(client, agent, "agent.register", {"position": [0, 0]}, 1)
             for turn in range(MAX_ROUNDS):
                 if self._stop.is_set():
@@ -79,7 +81,7 @@ class Traffic:
 
 
 async def count_in_ledger(url: str, **options: Any) -> Counter[str]:
-    """Return how often each action id occurs in the ledger that a gateway serves."""
+    """Return how often each action id occurs in the ledger that a gateway serves, in the ledger's order."""
     counts: Counter[str] = Counter()
     async with GatewayClient(url, patience=TIMEOUT_SECONDS, **options) as client:
         height = 1
@@ -110,6 +112,12 @@ def assert_each_once(url: str, acknowledged: list[str], **options: Any) -> None:
     assert not missing, f"{len(missing)} of {len(acknowledged)} committed actions are not in the ledger: {missing[:3]}"
     duplicates = [action_id for action_id, count in counts.items() if count > 1]
     assert not duplicates, f"in the ledger more than once: {duplicates[:3]}"
+
+
+def assert_in_order(url: str, acknowledged: list[str], **options: Any) -> None:
+    """Assert that the actions of one ``Traffic`` are in the ledger once each, and in the order of their submission."""
+    own, counts = set(acknowledged), asyncio.run(count_in_ledger(url, **options))
+    assert [action_id for action_id in counts.elements() if action_id in own] == acknowledged
 
 
 def _fresh_name() -> str:
