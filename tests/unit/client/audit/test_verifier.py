@@ -141,6 +141,17 @@ async def test_a_replay_rejects_a_forged_history_of_keys_that_all_validators_hav
     assert raised.value.height == 3
 
 
+async def test_a_replay_rejects_one_forged_signature_among_actions_that_are_verified_ahead(tmp_path: Path) -> None:
+    made = Chain()
+    made.commit(*(register(f"agent-{number}") for number in range(10)))
+    moves = [action(f"agent-{number}", "agent.move", {"to": [1, 1]}, 1) for number in range(10)]
+    moves[7] = dataclasses.replace(moves[7], signature=moves[6].signature)
+    made.commit(*moves)
+    with pytest.raises(VerificationFailed, match="signature") as raised:
+        await verify(World(made), tmp_path)
+    assert raised.value.height == 2
+
+
 async def test_valid_world_replays_to_its_state_root(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
     report = await verify(world, tmp_path, trusted=genesis_hash(chain.genesis))
