@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from localcluster.pki import create_ca
+from localcluster.settings import folders
 from tests.archives import extract
 from tests.e2e.kube import (
     IMAGES,
@@ -56,6 +58,8 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
     subprocess.run([release / "hack/cluster/cluster", "image", "--tag", commit, *IMAGES], check=True)
     old.tool("down", "--purge")
     try:
+        if cluster.provider == "local":  # operators up to 0.4.0 refuse its default CA
+            create_ca(folders(old.name).pki, has_key_usage=True)
         old.tool("up")
         old.load_mirrored(*IMAGES.values(), *(image.replace(VERSION, commit) for image in IMAGES.values()))
         old.make_untidy()
@@ -113,11 +117,10 @@ def protected_town(old_cluster: Cluster, commit: str, tmp_path: Path) -> Iterato
 
 def print_ticket(town: Town, release: Path, directory: Path) -> str:
     """Return a ticket that the release's plugin has signed."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", os.pathsep.join([str(release / "node"), str(release / "operator")]))
-        output = run_plugin(
-            town.namespace, directory, "share", "town", "--player=ada", f"--public={town.url}", "-ojson"
-        )
+    code = "from agentworld_node.cli import kubectl_plugin; kubectl_plugin()"
+    plugin = ["env", f"PYTHONPATH={release / 'node'}:{release / 'operator'}", sys.executable, "-c", code]
+    words = ("share", "town", "--player=ada", f"--public={town.url}", "-ojson")
+    output = run_plugin(town.namespace, directory, *words, program=plugin)
     return json.loads(output)["tickets"][0]["token"]
 
 

@@ -14,8 +14,7 @@ _VALIDITY_DAYS = "3650"
 def create(folders: Folders, addresses: Addresses) -> None:
     """Create the CA, the service account key and the components' certificates if missing, and write the kubeconfigs."""
     pki = folders.pki
-    pki.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _create_ca(pki)
+    create_ca(pki)
     dns_names = [
         "kubernetes",
         "kubernetes.default",
@@ -52,15 +51,20 @@ def create_node(folders: Folders, addresses: Addresses, node: int) -> None:
     _write_kubeconfig(folders, folders.pki / f"{name}.kubeconfig", name, addresses.server_for_nodes)
 
 
-def _create_ca(pki: Path) -> None:
-    """Create the CA and the key pair that signs service account tokens, unless the CA exists."""
+def create_ca(pki: Path, *, has_key_usage: bool = False) -> None:
+    """Create the CA and the key pair that signs service account tokens, unless the CA exists.
+
+    By default the CA has no key usage, like that of MicroK8s. Tests then fail if a client is stricter than kubectl.
+    """
+    pki.mkdir(parents=True, exist_ok=True, mode=0o700)
     if (pki / "ca.crt").exists():
         return
     for name in ("ca", "service-account"):
         run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", pki / f"{name}.key"])
     run(["openssl", "ec", "-in", pki / "service-account.key", "-pubout", "-out", pki / "service-account.pub"])
-    # The CA has no key usage, like that of MicroK8s. Tests then fail if a client is stricter than kubectl.
     subject: list[str | Path] = ["-subj", "/CN=agent-world-local", "-days", _VALIDITY_DAYS]
+    if has_key_usage:
+        subject += ["-addext", "keyUsage=critical,digitalSignature,keyCertSign,cRLSign"]
     run(["openssl", "req", "-x509", "-new", "-key", pki / "ca.key", *subject, "-out", pki / "ca.crt"])
 
 
