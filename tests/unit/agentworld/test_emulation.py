@@ -158,6 +158,8 @@ EXAMPLES = [
     "(5).is_integer(), (0.5).is_integer()",
     "sorted([{1, 2}, {1}, {1}]), sorted({frozenset([2]), frozenset([1])}, key=sorted)",
     "len('a\\u2003b'.split()), len('a\\u2028b'.splitlines()), len('\\u3000a'.strip()), {1: 2}.keys() | table.keys()",
+    "'éa'.strip('è'), 'aé'.rstrip('©'), 'é'.strip('ã©'), '«ü»'.strip('«»'), '₭€'.lstrip('₭')",
+    "b'a\\xa9'.strip(b'\\xa9')",
     "[(c.upper(), c.lower(), c.isalpha(), c.isupper(), c.islower(), c.isdigit()) for c in map(chr, range(174, 888))]",
     "math.fsum([1e308, 1e308, -1e308]), math.fsum([math.inf, -math.inf]), math.fsum([-0.0]), pow(7, 5, 3), pow(2, -1)",
 ]

@@ -22,7 +22,7 @@ _RELEASES = {
     "05d59f99c15d6a05": "0.2.0",
     "f09a2c290cc0cde5": "0.3.0",
     "48eb18223800613b": "0.4.0",
-    "5bfd9a03883e3329": "0.5.0",
+    "2102cb887d9018bf": "0.5.0",
 }
 """The first release with each interpreter, by its fingerprint.
 
