@@ -7,7 +7,6 @@ that the earlier release has too. It stays connected between loads, and takes th
 from __future__ import annotations
 
 import asyncio
-import itertools
 import json
 import select
 import subprocess
@@ -99,8 +98,8 @@ async def _serve(urls: list[str], names: list[str], *, tokens: list[str], ca_fil
         if tokens:
             keys = (Ed25519Signer(digest(name.encode())) for name in names)
             clients = (
-                connect(url, key=key, token=token, ca_file=ca_file, agent=name)
-                for name, key, token, url in zip(names, keys, tokens, itertools.cycle(urls), strict=False)
+                connect(urls[number % len(urls)], key=key, token=token, ca_file=ca_file, agent=name)
+                for number, (name, key, token) in enumerate(zip(names, keys, tokens, strict=True))
             )
             agents = [await stack.enter_async_context(client) for client in clients]
         else:

@@ -141,7 +141,7 @@ class Comparison:
         return [runs[OURS], runs[RELEASE]]
 
     def _replay(self, data_dir: Path, *, code: Sequence[Path] = ()) -> LoadRun:
-        """Return a run that counts the replayed blocks."""
+        """Replay a history, and return its duration and its number of blocks."""
         command = [self._python, "-m", "agentworld_node", "verify", data_dir, "--replay", "-o", "json"]
         started = time.perf_counter()
         report = json.loads(subprocess.check_output(command, env=build_environment(code), timeout=600))

@@ -203,8 +203,7 @@ class Validators:
         generator, cpu_used = uvloop.run(self._send(messages, in_flight, interval=rate and per_request / rate))
         self.heights()  # lets the validators close the connections before another load starts
         succeeded, last_error = _count_successes(generator.answers, decode_value if socket else json.loads)
-        if succeeded != count - self._refusals:
-            expected = count - self._refusals
+        if succeeded != (expected := count - self._refusals):
             raise AssertionError(f"{succeeded} of {expected} actions succeeded; last error: {last_error}")
         return LoadRun(
             committed=count,

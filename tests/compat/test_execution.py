@@ -9,22 +9,20 @@ import json
 import select
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from agentworld.modules import engine
 from agentworld_core import native
 from agentworld_core.codec import encode
-from tests.archives import extract
 from tests.bench.processes import build_environment
 from tests.compat import execute_blocks as program
 from tests.effort import seeds
+from tests.releases import extract_release
 from tests.unit.generated.crowd import generate_crowd
 from tests.unit.generated.world import SCENARIOS, Scenario, generate_blocks
 
 RELEASE, VERSION = "d09390d0", 6
-ROOT = Path(__file__).parents[2]
 NEWEST_SCENARIOS = [
     Scenario(version=VERSION, script=True),
     Scenario(version=VERSION, batches=True),
@@ -37,11 +35,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
     """A function that executes blocks in a process with the release's source, which has no Rust extension."""
-    packed = subprocess.run(["git", "archive", RELEASE, "node"], cwd=ROOT, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"this copy of the repository lacks commit {RELEASE}; run `git fetch --unshallow`")
     source = tmp_path_factory.mktemp("release")
-    extract(packed.stdout, source)
+    extract_release(RELEASE, source, "node")
     (source / "node/agentworld_native.py").write_text("raise ImportError")
     environment = build_environment([source / "node"])
     locate = [sys.executable, "-c", "import agentworld_core; print(agentworld_core.__file__)"]

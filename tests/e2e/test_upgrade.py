@@ -12,11 +12,9 @@ import pytest
 
 from localcluster.pki import create_ca
 from localcluster.settings import folders
-from tests.archives import extract
 from tests.e2e.kube import (
     IMAGES,
     REGISTRY,
-    REPOSITORY,
     SYSTEM,
     TIMEOUT_SECONDS,
     VERSION,
@@ -33,6 +31,7 @@ from tests.e2e.test_roll import uids, wait_rolled
 from tests.e2e.town import BackedUpTown, Town
 from tests.e2e.traffic import Traffic, assert_in_order
 from tests.integration.buckets import serving
+from tests.releases import extract_release
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -42,10 +41,7 @@ WORLD = "gitops/world.yaml"
 @pytest.fixture
 def release(tmp_path: Path, commit: str) -> Path:
     """A checkout of a release, whose images build without the optional Rust extension to save minutes."""
-    packed = subprocess.run(["git", "archive", commit], cwd=REPOSITORY, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"this copy of the repository lacks commit {commit}; run `git fetch --unshallow`")
-    extract(packed.stdout, tmp_path / "release")
+    extract_release(commit, tmp_path / "release")
     dockerfile = tmp_path / "release/Dockerfile"
     dockerfile.write_bytes(dockerfile.read_bytes().replace(b"ARG NATIVE=yes", b"ARG NATIVE="))
     return dockerfile.parent
