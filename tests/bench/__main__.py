@@ -5,9 +5,8 @@ new World unless a subject says otherwise, but no mempool limit per client. Late
 request was scheduled to its receipt. The subjects that submit actions fail unless the validators end with the same
 chain, which contains every acknowledged action exactly once.
 
-The results are published after each subject. Rows that were measured on another machine are dropped, and rows of
-another version of agent-world are labelled with it. If a subject or one of its cases fails, its logs stay in build/,
-the others still run, and the exit code is 1.
+The results are published after each subject, in one table for each machine and version of agent-world. If a subject or
+one of its cases fails, its logs stay in build/, the others still run, and the exit code is 1.
 
 In build/bench.json, a higher ``ratio`` is always better. For a CPU time or a latency, ``ratio`` and ``goal`` are
 therefore the inverses of those in the table.

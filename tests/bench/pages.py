@@ -1,4 +1,4 @@
-"""The results that users see, which are derived from the full table in docs/develop/benchmarks.md."""
+"""The full tables in docs/develop/benchmarks.md, and the results that users see, which are derived from them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+HEADER = "| Subject | Measurement | Result | Comparison |\n|---|---|--:|---|"
 RANGE_OF_PAIRS = re.compile(r"; \d+ pairs range from [\d.]+ to [\d.]+")
 PEER_FIGURE = re.compile(r" \([^()]*\)$")
 EARLIER_RELEASE = re.compile(r"agent-world \d")
@@ -15,6 +16,8 @@ INTERNAL_ROW = re.compile(
     r"|\| Overhead: "
     r"|^\| `release`.* a steady "
     r"|^\| `wan`.*: (bytes sent|leader changes|failed rounds)"
+    r"|^\| `wan` \| (A burst of|Single actions)"
+    r"|^\| `debug`.*(data directory|archive):"
     r"|^\| `fleet`.*( 20 living Worlds|lost Leases|oldest height)"
     r"|^\| `backup`.*: ([A-Z]+ requests|requests of the hourly scans|first start|CPU used)"
 )
@@ -41,30 +44,67 @@ TITLES = {
 
 
 class Row(NamedTuple):
+    """The cells of a result, and the caption of its table, which names the machine and the version."""
+
+    caption: str
     label: str
     case: str
     value: str
     comparison: str
 
+    @classmethod
+    def parse(cls, line: str, caption: str) -> Row:
+        return cls(caption, *(cell.strip() for cell in line.split("|")[1:-1]))
 
-def select_headlines(table: str) -> str:
-    """Return the table with its headline rows only, and without the range of each ratio."""
-    lines = [line for line in table.splitlines() if not line.startswith("| `") or "**" in line]
-    return RANGE_OF_PAIRS.sub("", "\n".join(lines))
+    @property
+    def line(self) -> str:
+        return f"| {self.label} | {self.case} | {self.value} | {self.comparison} |"
+
+    @property
+    def subject(self) -> str:
+        return self.label.strip("`")
+
+    @property
+    def scenario(self) -> str:
+        return self.case.partition(": ")[0]
 
 
-def select_for_users(table: str) -> str:
-    """Return the caption and a section for each subject, without internal rows, earlier releases and ranges."""
-    rows = [
-        Row(*(cell.strip() for cell in line.split("|")[1:-1]))
-        for line in table.splitlines()
-        if line.startswith("| `") and not INTERNAL_ROW.search(line)
-    ]
-    parts = [table.partition("\n\n")[0]]
-    for subject, section in itertools.groupby((row for row in rows if row.value), lambda row: row.label.split("`")[1]):
-        parts.append(f"### {TITLES.get(subject, subject)}")
-        for label, group in itertools.groupby(section, lambda row: row.label):
-            parts.append("\n".join(_format_table(label, group)))
+def group_rows(rows: Iterable[Row], attribute: str) -> dict[str, list[Row]]:
+    groups: dict[str, list[Row]] = {}
+    for row in rows:
+        groups.setdefault(getattr(row, attribute), []).append(row)
+    return groups
+
+
+def parse_tables(tables: str) -> list[Row]:
+    rows, caption = [], ""
+    for line in tables.splitlines():
+        if line.startswith("| `"):
+            rows.append(Row.parse(line, caption))
+        elif line and not line.startswith("|"):
+            caption = line
+    return rows
+
+
+def format_tables(rows: Iterable[Row]) -> str:
+    """Return a table for each caption, because figures of different machines or versions cannot be compared."""
+    groups = group_rows(rows, "caption").items()
+    return "\n\n".join("\n".join([caption, "", HEADER, *(row.line for row in group)]) for caption, group in groups)
+
+
+def select_headlines(tables: str) -> str:
+    """Return the tables with their headline rows only, and without the range of each ratio."""
+    return RANGE_OF_PAIRS.sub("", format_tables(row for row in parse_tables(tables) if "**" in row.value))
+
+
+def select_for_users(tables: str) -> str:
+    """Return each caption with a section for each subject, without internal rows, earlier releases and ranges."""
+    rows = [row for row in parse_tables(tables) if not INTERNAL_ROW.search(row.line)]
+    parts = []
+    for caption, table in group_rows(rows, "caption").items():
+        parts.append(f"### {caption.removesuffix('.')}")
+        for subject, section in group_rows(table, "subject").items():
+            parts += [f"#### {TITLES.get(subject, subject)}", "\n".join(_format_table(f"`{subject}`", section))]
     return "\n\n".join(parts)
 
 

@@ -9,17 +9,15 @@ from pathlib import Path
 import pytest
 
 from tests.bench import __main__ as bench
-from tests.bench.pages import select_for_users, select_headlines
+from tests.bench.pages import HEADER, select_for_users, select_headlines
 from tests.bench.report import (
     BEGIN,
     END,
-    HEADER,
     LATENCY,
     PAGE,
     README,
     ROOT,
     USER_PAGE,
-    VERSION_NOTE,
     Result,
     format_row,
     publish,
@@ -54,7 +52,7 @@ def test_users_see_losses_but_no_goal_overhead_or_earlier_release(root: Path) ->
     loss = replace(row, case="Many: rate", unit="Hz", peer="a tenth of them", ratios=[0.4, 0.6], goal=1)
     publish([row, loss, replace(row, case="Overhead: load")], "machine A", subjects=["town", "fleet"], root=root)
     assert read_generated(root / USER_PAGE).splitlines()[2:] == [
-        "### The operator",
+        "#### The operator",
         "",
         "| `fleet` | Measurement | Result | Comparison |",
         "|---|---|--:|---|",
@@ -97,48 +95,32 @@ def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
     assert readme.endswith(f"| `town` | CPU | **0.5 cores** |  |\n\n{END}\nafter\n")
 
 
-def test_rows_from_another_machine_are_dropped(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    table_after(root, TOWN, "machine A")
-    table = table_after(root, MEMORY, "machine B")
-    assert table.startswith("Measured on machine B.")
-    assert "| `town` | not measured" in table
-    assert "cores" not in table + read_generated(root / README)
-    assert "machine A" in capsys.readouterr().out
-
-
-@pytest.mark.parametrize(("python", "is_kept"), [("3.11.7", True), ("3.11.0rc1", True), ("3.12.2", False)])
-def test_rows_survive_another_patch_release_of_python(root: Path, python: str, is_kept: bool) -> None:
-    old_table = f"Measured on a laptop, Python 3.11.2, agent-world 0.2.0.\n\n{HEADER}\n{format_row(TOWN)}"
-    (root / PAGE).write_text(f"{BEGIN}\n\n{old_table}\n\n{END}\n")
-    table = table_after(root, MEMORY, f"a laptop, Python {python}, agent-world 0.2.0")
-    assert (format_row(TOWN) in table) == is_kept
-    assert table.startswith(f"Measured on a laptop, Python {python[:4]}, agent-world 0.2.0.")
-
-
-def test_rows_of_another_version_stay_and_name_their_version(root: Path) -> None:
-    machine = "a laptop, agent-world {} with the Rust extension".format
-    table_after(root, TOWN, machine("0.3.0"))
-    table_after(root, MEMORY, machine("0.4.0"))
-    assert table_after(root, MEMORY, machine("0.5.0")).splitlines() == [
-        f"Measured on {machine('0.5.0')}.",
-        VERSION_NOTE,
-        "",
-        *HEADER.splitlines(),
-        "| `town` (0.3.0) | CPU | **0.5 cores** |  |",
-        "| `memory` | at the start | 200 MiB |  |",
-    ]
-    assert VERSION_NOTE in read_generated(root / README)
-    assert "`town` (0.3.0)" in read_generated(root / README)
-    table = table_after(root, TOWN, machine("0.5.0"))
-    assert "0.3.0" not in table
-    assert VERSION_NOTE not in table
-
-
-def test_rows_are_dropped_if_the_rust_extension_differs(root: Path) -> None:
-    table_after(root, TOWN, "a laptop, agent-world 0.3.0 with the Rust extension")
-    assert "| `town` | not measured" in table_after(
-        root, MEMORY, "a laptop, agent-world 0.4.0 without the Rust extension"
+@pytest.mark.parametrize(
+    ("old", "new"), [("laptop", "server"), ("3.11", "3.12"), ("0.3.0", "0.4.0"), ("with", "without")]
+)
+def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: str, new: str) -> None:
+    first = "a laptop, Python 3.11, agent-world 0.3.0 with the Rust extension"
+    second = first.replace(old, new)
+    town_table = table_after(root, TOWN, first)
+    table_after(root, MEMORY, first)
+    assert (
+        table_after(root, MEMORY, second) == f"{town_table}\n\nMeasured on {second}.\n\n{HEADER}\n{format_row(MEMORY)}"
     )
+    assert read_generated(root / README) == town_table
+    assert [line for line in read_generated(root / USER_PAGE).splitlines() if line.startswith("#")] == [
+        f"### Measured on {first}",
+        "#### Python rules",
+        f"### Measured on {second}",
+        "#### Memory",
+    ]
+    assert first not in table_after(root, TOWN, second)
+
+
+@pytest.mark.parametrize("python", ["3.11.7", "3.11.0rc1"])
+def test_patch_releases_of_python_share_a_table(root: Path, python: str) -> None:
+    table_after(root, TOWN, "a laptop, Python 3.11.2")
+    table = table_after(root, MEMORY, f"a laptop, Python {python}")
+    assert table == f"Measured on a laptop, Python 3.11.\n\n{HEADER}\n{format_row(TOWN)}\n{format_row(MEMORY)}"
 
 
 def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:
@@ -146,8 +128,8 @@ def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> No
     lossy, slow = replace(TOWN, case="lossy: time"), replace(TOWN, case="slow: time", partial=True)
     publish([failed, lossy], "machine A", subjects=["town"], root=root)
     assert "| `town` | slow: case `slow` | failed | no / block |" in read_generated(root / PAGE)
-    assert table_after(root, slow, "machine A").splitlines()[4:-1] == [format_row(slow), format_row(lossy)]
-    assert table_after(root, lossy, "machine A").splitlines()[4:-1] == [format_row(lossy)]
+    assert table_after(root, slow, "machine A").splitlines()[4:] == [format_row(slow), format_row(lossy)]
+    assert table_after(root, lossy, "machine A").splitlines()[4:] == [format_row(lossy)]
 
 
 def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
@@ -179,7 +161,7 @@ def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monk
     assert (failed["id"], failed["correct"], failed["ratio"]) == ("town", False, 0)
     assert (kept["correct"], kept["ratio"], kept["iqr"], kept["met"]) == (True, 4, [3, 6], True)
     table = read_generated(root / PAGE)
-    assert "| `town` | not measured" in table
+    assert "`town`" not in table
     assert "| 40 actions/s | 4.00 times the rate of peer (10 actions/s); 3 pairs range from 2.00 to 8.00 |" in table
 
 
