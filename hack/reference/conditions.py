@@ -74,7 +74,7 @@ problem ends.
 | The TLS certificate is missing or unusable | 5 minutes |
 | The build pod of a WorldModule fails, for example because it is evicted | 5 minutes |
 | A WorldModule or AgentKey waits for approval, for signatures or for its World to be ready | Never |
-| Any other wait | 30 seconds after its [progress deadline](../operations/monitoring.md#progress-deadlines) |
+| Any other wait | 30 seconds after its [progress deadline](limits.md#progress-deadlines) |
 """
 
 

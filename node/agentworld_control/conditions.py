@@ -370,7 +370,7 @@ UPGRADE_PENDING = "UpgradePending"
 PROPOSAL_OPEN = "ProposalOpen"
 
 #: An operation has made no progress before its deadline.
-#: Action: Fix the cause that the message names. For the deadlines, see docs/operations/monitoring.md.
+#: Action: Fix the cause that the message names. For the deadlines, see docs/reference/limits.md.
 PROGRESS_DEADLINE_EXCEEDED = "ProgressDeadlineExceeded"
 
 #: The revocation for an entry of `spec.revoked` is not signed yet, for example because the World is paused. The nodes

@@ -176,7 +176,7 @@ class WorldServer(Server[Any]):
         - ``details``: any other values to keep, such as ``round=3``.
 
         API keys are removed from the note. Raises InvalidField if the agent has no open transcript, or if a value
-        cannot be stored. The manual is docs/guides/llm-agents.md.
+        cannot be stored. The manual is docs/reference/mcp.md.
         """
         self._check_agent(agent)
         if agent not in self._records or self._is_closed:

@@ -286,6 +286,6 @@ def test_example_in_the_manual_runs(tmp_path, monkeypatch, capsys):
     pytest.importorskip("pandas", reason="needs pandas, which has no build for this Python version")
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     monkeypatch.chdir(tmp_path)
-    heading, page = "Record prompts, answers and cost", "docs/guides/llm-agents.md"
+    heading, page = "Record prompts, answers and cost", "docs/reference/mcp.md"
     exec(code_block(heading, "python", page=page), {})
     assert capsys.readouterr().out == code_block(heading, "text", page=page)
