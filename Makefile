@@ -80,7 +80,7 @@ UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
 FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
   "compat chart --jobs=2 --output-sync" "simulation PROCESSES=auto SEEDS=$(SEEDS)"
-PROCESS_STAGES = process-tests newest-python other-engines
+PROCESS_STAGES = process-tests newest-python
 CLUSTER_STAGES = cluster e2e
 test-all test-without-cluster: SEEDS = 8
 
@@ -89,12 +89,12 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@$(RUN_STAGES) --early cluster-build $(FIRST_STAGES) \
-	  cluster-build "$(PROCESS_STAGES)" --beside $(CLUSTER_STAGES) browser-tests
+	  cluster-build "$(PROCESS_STAGES)" --beside $(CLUSTER_STAGES) browser-tests other-engines
 
 .PHONY: test-without-cluster
 test-without-cluster: ## The stages of `make test-all` that need no cluster
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) $(FIRST_STAGES) "$(PROCESS_STAGES)" --beside browser-tests
+	@$(RUN_STAGES) $(FIRST_STAGES) "$(PROCESS_STAGES)" --beside browser-tests other-engines
 
 .PHONY: test-with-cluster
 test-with-cluster: ## The other stages of `make test-all`

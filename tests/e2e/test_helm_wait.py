@@ -35,6 +35,7 @@ def resource(kind: str, name: str, **spec: object) -> Body:
     return {**world(name, world="pond", **spec), "kind": kind}
 
 
+@pytest.mark.long  # tests/unit/operator/test_deployment_status.py checks the conditions that Helm waits for
 def test_helm_waits_for_each_change_and_fails_on_a_bad_image(namespace: Namespace, tmp_path: Path) -> None:
     requests = {"cpu": "10m"}
     pods = {"replicas": 1, "template": {"resources": {"requests": requests}}}

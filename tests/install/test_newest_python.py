@@ -102,6 +102,7 @@ def test_a_module_has_the_same_code_on_the_newest_python(agentworld: Run, tmp_pa
     assert (tmp_path / "newest/lake.wasm").read_bytes() == (tmp_path / "ours/lake.wasm").read_bytes()
 
 
+@pytest.mark.long  # the tests above cover an ordinary installation
 def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2p(
     newest_python: Path, tmp_path: Path
 ) -> None:

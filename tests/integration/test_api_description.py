@@ -19,6 +19,7 @@ from typer._completion_shared import get_completion_script
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
+from tests.effort import few_of
 from tests.integration.test_typescript_client import QUIET, package, project
 from tests.integration.worlds import LocalWorld, world
 from tests.js_packages import ROOT, run
@@ -106,7 +107,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
     ]
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)])
+@pytest.mark.parametrize("shell", few_of(["bash", "zsh", "fish"], some=1))
 async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, gateway: str, shell: str) -> None:
     if missing := provide({shell: shell}):
         pytest.skip(missing)

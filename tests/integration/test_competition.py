@@ -185,7 +185,8 @@ async def kill_and_await_restart(local: LocalWorld, node_id: str) -> None:
     await local.settled()
 
 
-@pytest.mark.parametrize(("rounds", "per_language"), [(1, 2), pytest.param(5, 9, marks=pytest.mark.long)])
+@pytest.mark.long  # test_page_werewolf.py has a shorter game with a disruptive player
+@pytest.mark.parametrize(("rounds", "per_language"), [(1, 2), (5, 9)])
 async def test_every_honest_action_is_committed_once_and_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: int, per_language: int
 ) -> None:

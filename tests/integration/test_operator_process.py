@@ -100,7 +100,7 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
                 await eventually(lambda: is_active(4), what="the first one leading again")
 
 
-@pytest.mark.slow
+@pytest.mark.long  # the test of the standby covers a change of the leader
 async def test_the_last_release_and_this_operator_take_turns_in_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
     try:
         release = release_peer.prepare_operator()

@@ -98,6 +98,7 @@ async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(
         await verify(gateway, "--replay")
 
 
+@pytest.mark.long  # the test of the page also speeds a world up
 async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_restart(tmp_path: Path) -> None:
     async with inn(tmp_path, 4, beat="10s") as local:
         gateway = (await local.up()).gateway

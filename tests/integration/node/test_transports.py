@@ -8,6 +8,8 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
+
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.integration.node.cluster_of_nodes import Cluster, cluster
@@ -35,6 +37,7 @@ async def all_have(world: Cluster, metric: str, value: float) -> bool:
     return all([await node.metric(metric) == value for node in world.nodes.values()])
 
 
+@pytest.mark.long  # test_rolling_upgrade.py also runs nodes that have only libp2p
 async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_restarts(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with cluster(material) as world:
