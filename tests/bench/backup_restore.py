@@ -37,6 +37,7 @@ from tests.unit.node import material
 
 POPULATION = 100
 DELAY_SECONDS = 0.03
+MAX_STARTS = 5
 # The release's `verify` command cannot read a bucket, so both versions run the verifier that this command uses.
 VERIFY_PROGRAM = """
 import asyncio, json, pathlib, sys
@@ -128,8 +129,13 @@ async def count_scan(bucket: FilledBucket) -> list[Request]:
     as_hourly = mock.patch("agentworld_node.backup.scan.MAX_OLD_READS", 2)  # the share of one of four validators
     with as_hourly, closing(open_ledger(bucket.history_dir)) as ledger:
         async with distant_bucket(bucket.server_dir) as proxy:
-            await run_until_complete(create_uploader(ledger, bucket.server_dir, port=proxy.port))
-    return proxy.requests
+            # The first start uploads the snapshots that `upload` has left out. A world does that once, not every hour.
+            for _ in range(MAX_STARTS):
+                proxy.requests.clear()
+                await run_until_complete(create_uploader(ledger, bucket.server_dir, port=proxy.port))
+                if not any(request.kind == "PUT" for request in proxy.requests):
+                    return list(proxy.requests)
+    raise AssertionError(f"the uploader still writes to the bucket after {MAX_STARTS} starts")
 
 
 def compare_restores(ours: FilledBucket, theirs: FilledBucket, work_dir: Path) -> list[Result]:
