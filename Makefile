@@ -12,12 +12,14 @@ PASSED_TESTS := build/passed-tests.txt
 SKIP_PASSED ?=
 # A commit hash. With it, only a third of the further cases of slow unit and simulation tests run, as in CI.
 ROTATE ?=
+# An area of the long tests, from tests/areas.py. When empty, all of them.
+AREA ?=
 # Each target records the wall and CPU time of its tests here.
 TIMES_DIR := build/test-times
 TIMES = $(TIMES_DIR)/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
 PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED)) \
-  $(if $(ROTATE),--rotate=$(ROTATE))
+  $(if $(ROTATE),--rotate=$(ROTATE)) $(if $(AREA),--area=$(AREA))
 CLUSTER_TOOL := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
@@ -103,18 +105,19 @@ test-with-cluster: ## The other stages of `make test-all`
 	@hack/stages cluster-build $(CLUSTER_STAGES)
 
 .PHONY: long
-long: SEEDS = 100
 # The fault injection on Kubernetes needs direct access to the nodes, which kind does not give.
 long: export CLUSTER_PROVIDER = local
-# The build from source has the newest Kubernetes.
+ifeq ($(AREA),)
+# A release is tested with the newest Kubernetes, which only the build from source has.
 long: export CLUSTER_BUILD = source
-long: ## The tests that `make test-all` leaves out: a crash at every write, many seeds, faults on Kubernetes
+endif
+long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, faults, consensus, keys or rules for a part
 	@$(CLUSTER_TOOL) check
-	@$(MAKE) setup minio
-	@hack/stages --early cluster-build \
-	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
-	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build "compat chart LONG=1" \
-	  "newest-python other-engines LONG=1" "cluster LONG=1" "integration LONG=1" --beside "e2e LONG=1"
+	@$(MAKE) setup kubernetes-tools old-sqlite minio REQUIRE=1
+	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
+	@$(MAKE) cluster-build
+	@LONG=1 hack/stages --keep-going "$(CLUSTER_STAGES)" --beside \
+	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines integration
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests

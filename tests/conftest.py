@@ -18,6 +18,7 @@ import pytest
 from agentworld_core import native
 
 pytest_plugins = [
+    "tests.areas",
     "tests.passed_tests",
     "tests.rotation",
     "tests.shared_rewriting",

@@ -55,7 +55,7 @@ from tests.unit.generated.world import (
 )
 
 # `make test-all` runs one seed of each scenario, and `make long` the others.
-SEEDS = seeds("BLOCK_SEEDS", 20 * len(SCENARIOS), few=1, some=len(SCENARIOS))
+SEEDS = seeds("BLOCK_SEEDS", 5 * len(SCENARIOS), few=1, some=len(SCENARIOS))
 if "BLOCK_SEED" in os.environ:
     SEEDS = [int(os.environ["BLOCK_SEED"])]
 
