@@ -21,7 +21,6 @@ pytest_plugins = [
     "tests.areas",
     "tests.passed_tests",
     "tests.rotation",
-    "tests.shared_rewriting",
     "tests.text_snapshots",
     "tests.times",
 ]
