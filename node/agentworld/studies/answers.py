@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from agentworld.studies.budget import Budget
 from agentworld.studies.display import Display
 from agentworld.studies.errors import StudyDiffers, StudyStopped
+from agentworld.studies.former_results import FormerResult
 from agentworld.studies.journal import FORMAT, Answer, Journal, PlayedTurn, Record
 from agentworld.studies.models import Model, ModelCaller, ModelFailed, PromptFailed, name_of
 from agentworld.studies.responses import read_response
@@ -145,8 +146,10 @@ class LiveAnswers(RecordedAnswers):
         budget: Budget,
         options: dict[str, Any],
         stop: asyncio.Event,
+        former: FormerResult,
     ):
         super().__init__(journal, display)
+        self._former = former
         self._journal, self._budget, self._options, self._interrupt = journal, budget, options, stop
         distinct = {id(model): model for model in models.values()}
         callers = {key: ModelCaller(model, on_wait=display.show_wait) for key, model in distinct.items()}
@@ -247,6 +250,7 @@ class LiveAnswers(RecordedAnswers):
             self._ahead.clear()
         while self._edited:  # the edit may be the repair that lets the study continue
             self._notify(f"the recorded answers are from an earlier version of the model {self._edited.pop()}")
+        self._former.keep()
         self._journal.confirm_start()
         if self._must_rewind:
             self._journal.rewind()

@@ -29,6 +29,8 @@ from agentworld_client.util.file_locks import lock_file
 from agentworld_client.util.files import make_directory, sync_directory, sync_file, write_atomically
 from agentworld_client.util.own_files import describe_contents, list_own
 from agentworld_core.errors import InvalidField, Unsupported
+from agentworld_core.hashing import content_id
+from agentworld_core.ids import is_hash
 
 JOURNAL = "answers.log"  # a file that ends in .jsonl would be taken for an agent's transcript
 ARCHIVE = "world.tar"
@@ -66,6 +68,15 @@ class PlayedTurn(NamedTuple):
     omitted_events: int = 0
 
 
+class Ending(NamedTuple):
+    """An ``end`` line, with the size of the journal up to it. Release 0.4.0 did not record whether a run finished."""
+
+    state_root: str
+    agents: Sequence[str]
+    journal_bytes: int
+    may_be_finished: bool
+
+
 class Record:
     """The content of a journal.
 
@@ -73,6 +84,7 @@ class Record:
     - ``inherited``: the first of them, which a branch has copied from the rounds before ``first_round``.
     - ``turns``: the turns of the current run, in the order in which they were applied.
     - ``unplayed``: the later answers of the current run, by round and agent. In format 1, these are all answers.
+    - ``ending``: the last end, whose transcripts and archive are in the directory even if a later start was killed.
     """
 
     def __init__(self, path: Path, lines: Iterable[bytes]):
@@ -88,6 +100,7 @@ class Record:
         self.unplayed: dict[tuple[int, str], Answer] = {}
         self._indexes: dict[int, int] = {}  # of the answers, by their id()
         self.has_ended = self.is_finished = False
+        self.ending: Ending | None = None
         self._ended_rounds = 0
         self._size = 0
         for number, line in enumerate(lines, 1):
@@ -125,6 +138,11 @@ class Record:
                 self._ended_rounds = 0
             case {"end": dict()} if self.setup:
                 self._ended_rounds = entry["end"].get("rounds", 0)
+                state_root = entry["end"].get("state_root")
+                if not is_hash(state_root):  # it names a directory, and a resume does not depend on it
+                    state_root = content_id(line)
+                size, may_be_finished = self._size + len(line), entry["end"].get("finished", True)
+                self.ending = Ending(state_root, self.setup["agents"], size, may_be_finished)
             case _:
                 raise ValueError("unknown entry")
         self.has_ended = "end" in entry

@@ -17,6 +17,7 @@ from agentworld.studies.budget import Budget, Prices
 from agentworld.studies.design import Design, parse_integer
 from agentworld.studies.display import Display
 from agentworld.studies.errors import StudyDiffers, StudyStopped
+from agentworld.studies.former_results import FormerResult
 from agentworld.studies.journal import ARCHIVE, Record, open_journal, read_record
 from agentworld.studies.legacy import play_legacy
 from agentworld.studies.losses import list_losses
@@ -102,16 +103,20 @@ async def run_study(
         _work_directory(directory) as work,
         closing(Display(design.rounds * len(design.agents), verbose=flags is not None)) as display,
     ):
-        answers = LiveAnswers(journal, display, models=assigned, budget=budget, options=options, stop=stop)
+        former = FormerResult(journal, display, work=work)
+        answers = LiveAnswers(
+            journal, display, models=assigned, budget=budget, options=options, stop=stop, former=former
+        )
         played = await play(design, answers, transcripts=work)
         answers.check_edits()
+        former.keep_unless_equal(played.world.state_root)
         answers.finish(played.rounds, is_finished=played.is_finished)
         has_all_prices = all(turn.answer.model in names for turn in journal.turns)
         usage = usage_table(work, prices=budget.prices if has_all_prices else None)
         played.world.export(work / ARCHIVE)
-        for name in (*(f"{agent}.jsonl" for agent in design.agents), ARCHIVE):
-            (work / name).replace(directory / name)
-        sync_directory(directory)
+        # With new transcripts beside the old archive, a start after a crash would keep the mixture as a former result.
+        _move_files([ARCHIVE], work, target=directory)
+        _move_files([f"{agent}.jsonl" for agent in design.agents], work, target=directory)
         journal.end(played.world.state_root, played.rounds, is_finished=played.is_finished)
     _check_finished(played, answers)
     result = StudyResult(played.world, played.rounds, usage, budget.tokens, budget.cost, played.omitted_events)
@@ -191,6 +196,12 @@ def _work_directory(directory: Path) -> Iterator[Path]:
         raise StudyStopped(f"the study has stopped: {cause}", field=place, remedy=_RESUME) from error
     finally:
         shutil.rmtree(work, ignore_errors=True)  # the next start reports a directory that cannot be removed
+
+
+def _move_files(names: Iterable[str], source: Path, *, target: Path) -> None:
+    for name in names:
+        (source / name).replace(target / name)
+    sync_directory(target)
 
 
 def _check_finished(played: Played, answers: RecordedAnswers) -> None:

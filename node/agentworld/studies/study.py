@@ -60,8 +60,9 @@ class Study(Design):
         - ``prices``: each model's prices for a million input and output tokens, as in ``{"small": (0.15, 0.60)}``.
         - ``lose_rounds``: in these rounds, a prompt that the API rejects loses its turn instead of stopping the study.
 
-        A recorded answer is reused if its question is the same. Raises StudyStopped if the study cannot finish, and
-        StudyDiffers if the directory belongs to another seed or to other agents.
+        A recorded answer is reused if its question is the same. If the result changes, a finished one is kept in a
+        subdirectory. Raises StudyStopped if the study cannot finish, and StudyDiffers if the directory belongs to
+        another seed or to other agents.
         """
         limits, stop = Limits(concurrency, token_budget, cost_budget, prices, lose_rounds), asyncio.Event()
         return report(*run_blocking(run_study(self, Path(directory), models=model, limits=limits, stop=stop), stop))
