@@ -7,6 +7,7 @@ import functools
 import glob
 import hashlib
 import os
+import re
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -35,6 +36,7 @@ _DESCRIPTIONS = {
     "subprocess": "the input of the subprocess {}",
 }
 _CLOCK_RESOLUTION_S = 2
+_KEPT_RESULT = re.compile(r"\.run(\.former-[0-9a-f]+)?\Z")
 _MAIN_TESTS = ("__name__ == '__main__'", "'__main__' == __name__")
 
 
@@ -122,7 +124,7 @@ def _list_files(path: str) -> list[str]:
 def hash_matches(pattern: str) -> str | None:
     """Return the hash of the names that match a pattern, except for kept results and Python's caches."""
     names = [os.path.relpath(path, pattern) for path in glob.glob(pattern, recursive=True)]
-    names = [name for name in names if "__pycache__" not in name and not name.endswith(".run")]
+    names = [name for name in names if "__pycache__" not in name and not _KEPT_RESULT.search(name)]
     return hash_text(sorted(names)) if names else None
 
 

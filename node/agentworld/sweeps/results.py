@@ -6,6 +6,9 @@ Version 0.3.0 named a file after a key alone, and did not record enough to show 
 
 If a repeated run refutes the kept results, the new ones get the next generation number in their names. A sweep reuses
 one generation only, so the refuted results stay unused even if the new ones are incomplete.
+
+A run can also be repeated with the same inputs, for example because it starts a subprocess. It may have paid for its
+former rows, so their file is first copied to ``NAME.former-HASH``, which no sweep reads.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import pickle
 import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -58,6 +62,7 @@ class ResultDirectory:
         self._name, self._keys, self._versions = directory, keys, versions
         self._directory = directory.expanduser().absolute()  # a model may change the working directory
         self._generation, self._shared_inputs = 0, dict[str, Inputs]()
+        self._has_reported_former = False
         try:
             make_directory(self._directory)
         except OSError as error:
@@ -105,10 +110,25 @@ class ResultDirectory:
         file = self._directory / f"{key}-{hash_text(sorted(usage.inputs.items()))[:16]}.{self._generation}.run"
         try:
             with untracked():
+                self._keep_former(key, file, new_rows=rows)
                 write_atomically(file, _build_prefix(key, payload) + payload)
         except OSError as error:
             raise system_refused(error, "cannot keep a result", path=file) from error
         return result._replace(rows=rows, warnings=warnings)
+
+    def _keep_former(self, key: str, file: Path, *, new_rows: list[dict[str, Any]]) -> None:
+        """Copy a file that is about to be replaced, unless it has the new rows. Equal rows share one copy."""
+        try:
+            data = file.read_bytes()
+        except FileNotFoundError:
+            return
+        content = _extract_rows(key, data) or data
+        if content == pickle.dumps(new_rows, protocol=5):
+            return
+        write_atomically(file.with_name(f"{file.name}.former-{hashlib.sha256(content).hexdigest()[:16]}"), data)
+        if not self._has_reported_former:
+            sys.stderr.write(f"{self._name}: the former results of repeated runs are kept as *.run.former-*\n")
+            self._has_reported_former = True
 
     def _choose(self, key: str, files: list[Path]) -> Result | str:
         """Return the newest result that is still right, or else the reason against the newest one."""
@@ -155,6 +175,15 @@ def _read_result(key: str, file: Path) -> Result | None:
         warn(UserWarning(f"{file} cannot be loaded ({error!r}), so its run is repeated"), {})
         return None
     return Result(rows, warnings, Usage(inputs, root=root, execution=Execution(*execution)))
+
+
+def _extract_rows(key: str, data: bytes) -> bytes | None:
+    """Return a pickle of only the rows in a file's content, or None if they cannot be loaded."""
+    payload = data[_PREFIX_BYTES:]
+    if data[:_PREFIX_BYTES] == _build_prefix(key, payload):
+        with suppress(Exception):  # _read_result has warned about this file
+            return pickle.dumps(pickle.loads(payload)[1], protocol=5)  # noqa: S301 - as in _read_result
+    return None
 
 
 def _build_prefix(key: str, payload: bytes) -> bytes:

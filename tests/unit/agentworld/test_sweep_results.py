@@ -6,6 +6,7 @@ import contextlib
 import enum
 import importlib
 import os
+import pickle
 import random
 import subprocess
 import sys
@@ -419,3 +420,29 @@ def test_progress_counts_a_run_that_finishes_before_an_earlier_one(monkeypatch):
             lambda seed: {"ok": seed or counted.wait(30)}, {}, iterations=2, executor=threads, progress=True
         )
     assert rows == [{"seed": 0, "ok": True}, {"seed": 1, "ok": 1}]
+
+
+def read_former_rows():
+    return [pickle.loads(file.read_bytes()[50:])[1] for file in Path("kept/runs").glob("*.run.former-*")]
+
+
+def ask_program(seed):
+    return {"answer": subprocess.run(["cat", "answer.txt"], capture_output=True, text=True, check=True).stdout}
+
+
+def test_a_repeated_run_keeps_each_former_result_with_other_rows_once(capsys, text_snapshot):
+    for answer, former in (("a", ""), ("a", ""), ("b", "a"), ("a", "ab"), ("b", "ab")):
+        Path("answer.txt").write_text(answer)
+        assert sweep(ask_program)[0]["answer"] == answer
+        assert sorted(rows[0]["answer"] for rows in read_former_rows()) == [*former]
+    assert len([*Path("kept/runs").glob("*.run")]) == 1
+    assert capsys.readouterr().err.splitlines()[-1] == text_snapshot
+
+
+def test_a_result_that_cannot_be_loaded_is_not_overwritten():
+    sweep()
+    (file,) = Path("kept/runs").iterdir()
+    file.write_bytes(damaged := file.read_bytes()[:-1])
+    with pytest.warns(UserWarning, match="is damaged"):
+        sweep()
+    assert [former.read_bytes() for former in Path("kept/runs").glob("*.former-*")] == [damaged]
