@@ -12,7 +12,7 @@ from pathlib import Path
 from agentworld_cli.app import Answer
 from agentworld_cli.governance.agent_keys import AGENT_KEY_ADVICE
 from agentworld_cli.governance.signing_prompt import print_risks
-from agentworld_cli.local_worlds import local_worlds
+from agentworld_cli.local_worlds import local_worlds, print_note
 from agentworld_cli.output import console, print_pairs
 from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
@@ -20,6 +20,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, Revocation
+from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor.files import locked
 from agentworld_supervisor.world_dir import UNSIGNED_DIR
 
@@ -56,8 +57,24 @@ def _stored_draft(path: Path) -> Draft | None:
 def write_prepared_draft(draft: Draft, out: Path | None) -> Answer:
     """Write a new draft to ``out`` (default: a name derived from the draft), and return the command's result."""
     path = out or Path(draft.file_name)
+    kept = _keep_signatures(path, draft)
     write_draft(path, draft)
+    if kept is not None and out is None:  # the user has not named the file, and may not know that it existed
+        print_note(f"{path} had signatures, so its former content is kept in {kept}")
     return draft_answer(draft, path, "prepared")
+
+
+def _keep_signatures(path: Path, new_draft: Draft) -> Path | None:
+    """Copy a signed draft that is about to be replaced, and return the copy. Its signers may be other people."""
+    try:
+        stored = _stored_draft(path) if path.is_file() else None
+        if stored is None or not stored.signer_key_ids or (stored.is_final and same_document(stored, new_draft)):
+            return None
+        kept = unused_path(LOCAL_FILES, path, "former")
+        write_atomically(kept, path.read_bytes(), mode=0o600)
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
+    return kept
 
 
 def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:

@@ -168,3 +168,17 @@ async def test_a_proposal_shows_the_party_behind_a_self_chosen_agent_name(
     await proposal("state-limit", "256Mi", "--key", "gov.pem", "--agent", "ada")
     for words in (("show", "1"), ("list",)):
         assert "party cy, as agent ada" in await proposal(*words)
+
+
+async def test_preparing_a_document_again_keeps_the_file_with_the_signatures(
+    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+) -> None:
+    words, file = ("prepare", "directory", "--add-key", signer("new").public_key.hex()), tmp_path / "directory-2.cbor"
+    kept = tmp_path / "directory-2.cbor.former-1"
+    for _ in range(2):
+        await answer(*words)
+    assert not kept.exists()
+    await answer("sign", file, "--key", "gov.pem")
+    signed = file.read_bytes()
+    assert (await run(*words, "--threshold", 2)).stderr == text_snapshot
+    assert kept.read_bytes() == signed != file.read_bytes()
