@@ -37,7 +37,7 @@ from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from agentworld_client.projects import DATA_VARIABLE, selected_world_dir
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 DIFFERENT, NOTHING_CHECKED = 5, 6
@@ -52,6 +52,10 @@ EXIT_CODES = {
     NOTHING_CHECKED: "nothing was checked (`debug` with a range)",
     INTERRUPTED: "interrupted",
 }
+
+
+class UnreadableOption(InvalidField):
+    """A value that the command parses itself has the wrong form. It exits like a value that the parser refuses."""
 
 
 class Command(TyperCommand):
@@ -339,6 +343,8 @@ def _print_failure(error: AgentWorldError, output: Output) -> None:
 def _exit_code(error: AgentWorldError) -> int:
     from agentworld_client.errors import GatewayError, GatewayUnreachable, VerificationFailed
 
+    if isinstance(error, UnreadableOption):
+        return USAGE
     if isinstance(error, VerificationFailed):
         return NOT_VERIFIED
     if isinstance(error, GatewayError):

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from agentworld_cli.app import UnreadableOption
 from agentworld_client.query.bounds import Bound, parse_bound
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import InvalidField
@@ -29,8 +30,11 @@ RowFilter = Annotated[
 def parse_range(start: str | None, to: str | None) -> tuple[Bound | None, Bound | None]:
     """Parse ``--from`` and ``--to``. Raises InvalidField."""
     now_ms = unix_ms()
-    first = parse_bound(start, field="--from", now_ms=now_ms)
-    last = parse_bound(to, field="--to", now_ms=now_ms, is_end=True)
+    try:
+        first = parse_bound(start, field="--from", now_ms=now_ms)
+        last = parse_bound(to, field="--to", now_ms=now_ms, is_end=True)
+    except InvalidField as error:
+        raise UnreadableOption(error.message, field=error.field, value=error.value, remedy=error.remedy) from None
     if isinstance(first, int) and isinstance(last, int) and last < first:
         raise InvalidField("must be HEAD, a time, or a height that is not before --from", field="--to", value=to)
     return first, last

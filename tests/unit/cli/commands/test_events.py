@@ -170,6 +170,16 @@ def test_a_question_without_a_complete_answer_prints_no_rows(archive, words, mes
     assert (bool(result.exit_code), result.stdout, message in result.stderr) == (True, "", True), result.output
 
 
+@pytest.mark.parametrize("name", ["events", "follow"])
+@pytest.mark.parametrize(
+    ("option", "value"), [("--from", "x"), ("--from", "-1"), ("--to", "1.5"), ("--to", "3/4/2027")]
+)
+def test_an_unreadable_height_or_time_is_a_usage_error(archive, name, option, value):
+    result = invoke(name, "--source", archive, option, value)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert f"(invalid_field) {option}:" in result.stderr
+
+
 def test_the_directory_of_a_node_is_a_source(archive, tmp_path):
     (tmp_path / "log").write_text("the node's log")
     done("import", archive, "--node-data", tmp_path / "data")
