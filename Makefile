@@ -81,7 +81,7 @@ times: ## List the most expensive test files, from the last run of each test tar
 UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
 FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
-  "compat chart --jobs=2 --output-sync" "simulation PROCESSES=auto SEEDS=$(SEEDS)"
+  "compat chart --jobs=2 --output-sync" previous-release "simulation PROCESSES=auto SEEDS=$(SEEDS)"
 PROCESS_STAGES = process-tests newest-python
 CLUSTER_STAGES = cluster e2e
 test-all test-without-cluster: SEEDS = 8
@@ -116,8 +116,9 @@ long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, fault
 	@$(MAKE) setup kubernetes-tools old-sqlite minio REQUIRE=1
 	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
 	@$(MAKE) cluster-build
-	@LONG=1 hack/stages --keep-going "$(CLUSTER_STAGES)" --beside \
-	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines integration
+	@LONG=1 hack/stages --keep-going "e2e integration --jobs=2 --output-sync" --beside \
+	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster \
+	  $(if $(filter-out upgrade,$(AREA)),,previous-release)
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -163,6 +164,11 @@ unit: setup ## Tests without processes, sockets or clusters
 .PHONY: compat
 compat: setup ## Check the current code against the data, programs, commands and resources of past releases
 	@$(PYTEST) tests/compat $(CHOICE) $(ARGS)
+
+.PHONY: previous-release
+previous-release: setup kubernetes-tools ## The previous release's own tests of public behavior, against the current code
+	@$(BIN)/python -m tests.previous_release --part=$(if $(LONG),rest,ci) --record-times=$(abspath $(TIMES)) \
+	  --hypothesis-profile=ci --numprocesses=$(or $(PROCESSES),auto) --dist=worksteal $(ARGS)
 
 .PHONY: fuzz
 fuzz: setup ## Mutated inputs for every decoder; COUNT=100000 for each, or SECONDS=60 for all, ARGS='--seed 7'

@@ -1,0 +1,102 @@
+"""The pytest plugin that runs among the previous release's tests. It selects a part, and applies the allowed failures.
+
+It can import nothing from our ``tests``, because that name belongs to the release's package there.
+"""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import sys
+import tomllib
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+MOVED = {"agentworld_node.cli": "agentworld_cli", "agentworld_node.supervisor": "agentworld_supervisor"}
+"""Private modules and packages that the tests of a release import under an old name."""
+REASONS = ("corrected", "private")
+ALLOWED = pytest.StashKey[dict[str, str]]()
+
+
+class MovedModules:
+    """An import hook that returns the same module for an old name, so that patches of it take effect."""
+
+    def find_spec(self, name, path, target=None):
+        for old, new in MOVED.items():
+            if name == old or name.startswith(f"{old}."):
+                return importlib.util.spec_from_loader(name, self, origin=new + name[len(old) :], is_package=True)
+        return None
+
+    def create_module(self, spec):
+        return None
+
+    def exec_module(self, module):
+        sys.modules[module.__name__] = importlib.import_module(module.__spec__.origin)
+
+
+sys.meta_path.insert(0, MovedModules())
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("previous release")
+    group.addoption("--allowed-failures", type=Path, metavar="FILE")
+    group.addoption("--part", default="all", help="ci for the quick tests and --whole-in-ci, or rest for the others")
+    group.addoption("--whole-in-ci", action="append", default=[], metavar="FILE")
+    group.addoption("--all-public-files", action="store_true", help="each allowed failure must name a collected test")
+
+
+def read_allowed_failures(path: Path) -> dict[str, str]:
+    """Return the reason for each test that must fail."""
+    allowed = {}
+    for test, entry in tomllib.loads(path.read_text(encoding="utf-8")).items():
+        reasons = list(entry.items()) if isinstance(entry, dict) else []
+        if len(reasons) != 1 or reasons[0][0] not in REASONS or not reasons[0][1]:
+            raise pytest.UsageError(f"{path}: {test} needs exactly one reason, either `corrected` or `private`")
+        allowed[test] = "{}: {}".format(*reasons[0])
+    return allowed
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    path = config.getoption("--allowed-failures")
+    config.stash[ALLOWED] = read_allowed_failures(path) if path else {}
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, pytest.CollectReport, object]:
+    """Apply an entry that names a file, which must then fail to import."""
+    report = yield
+    reason = collector.config.stash[ALLOWED].get(collector.nodeid)
+    if reason and isinstance(collector, pytest.Module):
+        if report.failed:
+            report.outcome, report.longrepr = "skipped", (str(collector.path), 1, f"cannot be imported; {reason}")
+        else:
+            report.outcome, report.longrepr = "failed", "the file can be imported; remove it from the allowed failures"
+    return report
+
+
+def is_in_ci(item: pytest.Item) -> bool:
+    return bool(item.get_closest_marker("quick")) or file_of(item.nodeid) in item.config.getoption("--whole-in-ci")
+
+
+def file_of(test_id: str) -> str:
+    return test_id.partition("::")[0]
+
+
+# The wrapper sees all tests before -k and -m remove any, and selects after the release has added its default markers.
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
+    allowed = config.stash[ALLOWED]
+    unused = allowed.keys() - set(config.args)
+    for item in items:
+        for name in {item.nodeid, item.nodeid.partition("[")[0]} & allowed.keys():
+            item.add_marker(pytest.mark.xfail(reason=allowed[name], strict=True))
+            if not item.get_closest_marker("long"):
+                unused.discard(name)
+    if unused and config.getoption("--all-public-files"):
+        raise pytest.UsageError(f"the allowed failure {min(unused)} names no test that runs; correct or remove it")
+    yield
+    if (part := config.getoption("--part")) != "all":
+        config.hook.pytest_deselected(items=[item for item in items if is_in_ci(item) != (part == "ci")])
+        items[:] = [item for item in items if is_in_ci(item) == (part == "ci")]
