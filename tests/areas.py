@@ -54,7 +54,6 @@ AREAS = {
         "e2e/test_faults.py",
         "e2e/test_idle.py",
         "e2e/test_observers.py",
-        "e2e/test_readme.py",
         "e2e/test_stranded_volume.py",
         "e2e/test_world.py",
         "integration/blackbox/",
@@ -62,6 +61,7 @@ AREAS = {
         "integration/node/",
         "integration/test_local_world_crashes.py",
         "unit/node/alerts/",
+        "unit/test_background_tasks.py",
     ),
     "consensus": (
         "integration/test_bench.py",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -110,14 +111,22 @@ def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key
     assert aurora.pod_identities() == pods, "the README promises that no pod restarts"
 
 
-@pytest.mark.long  # with the default settings, an alert takes minutes to become a dead letter
-@pytest.mark.timeout(1200)
-def test_readme_commands_replay_a_dead_letter(namespace: Namespace, tmp_path: Path) -> None:
-    aurora, heading = RunningWorld(namespace, "aurora"), "Replay an undelivered alert"
-    load_alertmanager(namespace.cluster)
-    namespace.kubectl("label", "namespace", namespace.name, "pod-security.kubernetes.io/enforce-")  # for `kubectl run`
-    create_world(namespace, tmp_path)
+@pytest.fixture
+def unrestricted(aurora: RunningWorld) -> Iterator[Namespace]:
+    """The namespace of the shared world, in which `kubectl run` works until the test ends."""
+    namespace, label = aurora.namespace, "pod-security.kubernetes.io/enforce"
+    namespace.kubectl("label", "namespace", namespace.name, f"{label}-")
+    yield namespace
+    namespace.patch("aw", aurora.name, {"revocation": {"delivery": None}})
+    namespace.kubectl("delete", "--ignore-not-found", "pod/alertmanager", "service/alertmanager", "quota/no-pods")
+    namespace.kubectl("label", "namespace", namespace.name, f"{label}=restricted")
     aurora.wait_ready()
+
+
+@pytest.mark.timeout(1200)
+def test_readme_commands_replay_a_dead_letter(aurora: RunningWorld, unrestricted: Namespace) -> None:
+    namespace, heading = unrestricted, "Replay an undelivered alert"
+    load_alertmanager(namespace.cluster)
 
     run_commands(namespace, heading)
     aurora.wait("a replay is scheduled", lambda: "nextReplayTime" in str(aurora.status["replay"]))

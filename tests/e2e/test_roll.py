@@ -11,10 +11,17 @@ import pytest
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
 from agentworld_core.ids import peer_id_of
-from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, four_validators, own_container, world
+from tests.e2e.kube import (
+    TIMEOUT_SECONDS,
+    Body,
+    Cluster,
+    Namespace,
+    RunningWorld,
+    four_validators,
+    own_container,
+    world,
+)
 from tests.e2e.test_faults import checked_traffic, wait_for_commit
-
-pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +55,26 @@ async def longest_block_gap(url: str, after: int) -> float:
     return max(later - earlier for earlier, later in itertools.pairwise(times)) / 1000
 
 
+def test_new_resource_requests_replace_one_pod_at_a_time_and_fail_no_action(aurora: RunningWorld) -> None:
+    namespace, before, counts = aurora.namespace, uids(aurora), set[int]()
+
+    def list_pods() -> list[Body]:
+        return namespace.find("pods", "agentworld.dev/world=aurora,agentworld.dev/validator")
+
+    def is_done() -> bool:
+        counts.add(sum(pod["status"]["phase"] == "Running" for pod in list_pods()))
+        return is_rolled(aurora, before)
+
+    with checked_traffic(aurora) as traffic:
+        namespace.patch("aw", "aurora", {"validators": {"template": {"resources": {"requests": {"cpu": "11m"}}}}})
+        aurora.wait("all pods are replaced", is_done, seconds=2 * TIMEOUT_SECONDS)
+    assert traffic.refused == []
+    assert min(counts) >= 3
+    assert [own_container(pod)["resources"]["requests"]["cpu"] for pod in list_pods()] == ["11m"] * 4
+    aurora.wait_ready()
+
+
+@pytest.mark.long
 def test_image_resource_identity_and_port_changes_roll_out_without_failed_actions(
     tide: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -83,6 +110,7 @@ def test_image_resource_identity_and_port_changes_roll_out_without_failed_action
         print(f" rolls of {took[0]:.0f} and {took[1]:.0f} s, at most {silence:.1f} s without a block ", end="")
 
 
+@pytest.mark.long
 def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_step(tide: RunningWorld) -> None:
     namespace = tide.namespace
     with checked_traffic(tide) as traffic:
@@ -99,6 +127,7 @@ def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_ste
     assert traffic.refused == []
 
 
+@pytest.mark.long
 def test_bad_image_does_not_replace_the_only_validator_when_the_pod_quota_is_full(namespace: Namespace) -> None:
     quota = {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "full"}, "spec": {"hard": {"pods": "2"}}}
     namespace.apply(quota, world("pond", validators={"replicas": 1}))
