@@ -111,15 +111,17 @@ class Controller:
         """Run leader election, the workers, the lists and the polls until cancelled, then release the Lease."""
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self.leadership.run())
+                group.create_task(self.leadership.run(), name="leadership")
                 workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
-                group.create_task(self.queue.run(self.reconcile, workers=workers, detach_seconds=detach_seconds))
-                group.create_task(self.modules.run())
-                group.create_task(self.agent_keys.run())
-                group.create_task(self.limits.run())
+                group.create_task(
+                    self.queue.run(self.reconcile, workers=workers, detach_seconds=detach_seconds), name="worlds"
+                )
+                group.create_task(self.modules.run(), name="modules")
+                group.create_task(self.agent_keys.run(), name="agent-keys")
+                group.create_task(self.limits.run(), name="limits")
                 for scope in self.scopes.values():
-                    group.create_task(scope.run(self._settings.relist_seconds))
-                group.create_task(self.poller.run())
+                    group.create_task(scope.run(self._settings.relist_seconds), name="lists")
+                group.create_task(self.poller.run(), name="polls")
         finally:
             await self.leadership.release()
 

@@ -206,7 +206,7 @@ class Leadership:
     async def run(self) -> None:
         """Take part in the election and maintain the claims until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self.election.run())
+            group.create_task(self.election.run(), name="election")
             await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
     async def release(self) -> None:

@@ -226,8 +226,9 @@ class Scope:
         self._children = {
             kind: create(Query(kind, namespace, WORLD_LABEL), self._list, self.on_event) for kind in CHILD_KINDS
         }
-        informers = (leases, *self._referenced.values(), *self._children.values())
-        self._tasks += [asyncio.create_task(informer.run(), name="informer") for informer in informers]
+        groups = {"leases": [leases], "references": self._referenced.values(), "children": self._children.values()}
+        for group, informers in groups.items():
+            self._tasks += [asyncio.create_task(informer.run(), name=f"watch-{group}") for informer in informers]
 
     async def stop_informers(self) -> None:
         """Stop the informers, and wait until their connections are closed."""
