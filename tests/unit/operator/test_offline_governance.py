@@ -24,6 +24,7 @@ from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from tests.effort import few_of
 from tests.unit.operator.harness import Harness
+from tests.unit.operator.test_membership import revoke, rotate, states
 
 ADA, BOB, EVE, ZOE = (Ed25519Signer(bytes([number]) * 32) for number in (201, 202, 203, 204))
 PEOPLE = {"ada": ADA, "bob": BOB, "eve": EVE}
@@ -163,6 +164,35 @@ async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssert
     # The membership directory that lists the revocation is a separate draft, which the revoked key may not sign.
     (draft,) = waiting(harness).values()
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])
+
+
+@pytest.mark.slow
+async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def sign_drafts() -> None:
+        await harness.settle()
+        while waiting(harness):
+            sign(harness, ADA, BOB)
+            await harness.settle()
+
+    harness = await running()
+    harness.kube.merge("MembershipKey", "aurora-0", {"spec": {"rotation": {"overlap": "1s"}}})
+    key_ids = {}
+    for generation in (2, 3):
+        rotate(harness, "aurora-0", generation)
+        await sign_drafts()
+        harness.now_ms += 2000
+        await sign_drafts()
+        key_ids[generation] = harness.status("MembershipKey", "aurora-0")["activeKeyId"]
+    assert states(harness, "aurora-0") == {1: "Retired", 2: "Retired", 3: "Active"}
+
+    monkeypatch.setattr("agentworld_core.membership.rotation.KEPT_GENERATIONS", 1)
+    revoke(harness, "aurora-0", key_ids[2])
+    await harness.settle()
+    assert [*waiting(harness)] == [f"revocation-{key_ids[2]}.cbor"]
+    assert "aurora-0-g2" in harness.kube.names("Secret")
+    await sign_drafts()
+    assert all(key_ids[2] in node.revoked for node in harness.nodes.nodes.values())
+    assert "aurora-0-g2" not in harness.kube.names("Secret")
 
 
 @pytest.mark.slow

@@ -184,6 +184,17 @@ async def test_outage_of_the_bucket_does_not_count_as_silence(drill: Drill) -> N
     assert (await original.may_write(), await copy.may_write()) == (True, False)
 
 
+async def test_time_for_which_a_copy_was_frozen_does_not_count_as_silence(drill: Drill) -> None:
+    await drill.original()
+    copy = drill.site(COPY)
+    await drill.run(20, copy)
+    await drill.run(600)  # the bucket may have been unreachable for the original all this time
+    await drill.run(150, copy)
+    assert not await copy.may_write()
+    await drill.run(40, copy)
+    assert await copy.may_write()
+
+
 async def test_lost_bucket_delays_the_votes_briefly_and_never_those_of_an_owner(drill: Drill) -> None:
     copy = drill.site(COPY)
     copy.before_request.side_effect = NotAvailable("is unreachable")

@@ -5,9 +5,12 @@ from __future__ import annotations
 import random
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from agentworld_node.storage.filesystem import FileSystem, Volume
+from agentworld_node.storage.space import MAX_RESERVE_BYTES, DiskSpace
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.node.storage.faults import written_log
 
@@ -48,3 +51,17 @@ def test_deletions_count_toward_the_uncheckpointed_bytes(world: WorldFile, tmp_p
     world.checkpoint()
     world.delete(random.sample(stored, 500))
     assert world.uncheckpointed_bytes >= written_log(tmp_path / "world.sqlite-wal")[1] / 2
+
+
+def test_the_reserve_is_kept_free_of_the_pages_that_the_next_checkpoint_copies(
+    world: WorldFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = FileSystem()
+    monkeypatch.setattr(files, "volume", lambda _path: Volume(size=100 * 2**30, free=MAX_RESERVE_BYTES + 50 * PAGE))
+    space = DiskSpace(world, Mock(), files)
+    world.checkpoint()
+    assert not space.is_short()
+    world.put(random.randbytes(10 * PAGE) for _ in range(10))
+    assert space.is_short(), "the new pages are only in the write-ahead log, and the database has yet to grow"
+    world.checkpoint()
+    assert not space.is_short()
