@@ -264,11 +264,8 @@ class NodeServer:
         return web.Response(body=encode(document), content_type="application/cbor")
 
 
-@asynccontextmanager
-async def operator(
-    server: str, folder: Path, *, name: str = "one", port: int = 0, **environment: str
-) -> AsyncIterator[Process]:
-    """Run the operator against an API server until the context exits. It uses ``name`` as its bearer token."""
+def write_kubeconfig(server: str, folder: Path, *, name: str = "one") -> Path:
+    """Write a kubeconfig that uses ``name`` as its bearer token, and return its path."""
     config = {
         "clusters": [{"name": "c", "cluster": {"server": server.rstrip("/")}}],
         "users": [{"name": "u", "user": {"token": name}}],
@@ -277,6 +274,15 @@ async def operator(
     }
     file = folder / f"{name}.json"
     file.write_text(json.dumps(config))
+    return file
+
+
+@asynccontextmanager
+async def operator(
+    server: str, folder: Path, *, name: str = "one", port: int = 0, **environment: str
+) -> AsyncIterator[Process]:
+    """Run the operator against an API server until the context exits. It uses ``name`` as its bearer token."""
+    file = write_kubeconfig(server, folder, name=name)
     settings = {"KUBECONFIG": str(file), "HTTP_PORT": str(port), "POD_NAME": name, **environment}
     log = folder / f"{name}.log"
     with log.open("wb") as errors:

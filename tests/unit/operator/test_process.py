@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import Counter
+from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import kopf
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
+from kubernetes.aio.client import Configuration
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.operator_lease import LEASE
@@ -15,12 +17,17 @@ from agentworld_core.errors import InvalidField
 from agentworld_operator import app
 from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError
+from agentworld_operator.kube import OWN_KINDS, create_api
 from agentworld_operator.monitoring import build_app
 from agentworld_operator.plan.pods import Image
+from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.settings import Settings, settings_from
 from agentworld_operator.watches import watch_registry, watch_settings
+from tests.kube_server import KubeServer, write_kubeconfig
 from tests.scraping import scraped
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.operating import KEY, create_controller, operating, reconciled, time_passing
 from tests.waiting import eventually
@@ -75,6 +82,28 @@ async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_pol
     async with operating(harness, relist_seconds=3600) as operator, time_passing(harness):
         await eventually(lambda: harness.world.get("phase") == "Ready", pause=1)
         assert ([*operator.outcomes], operator.liveness_error()) == (["default/aurora"], None)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time  # kopf runs in a thread
+async def test_the_operator_notices_a_new_world_through_its_watches(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api = KubeServer(FakeKube())
+    async with TestServer(api.app()) as server:
+        url = str(server.make_url("")).rstrip("/")
+        monkeypatch.setenv("KUBECONFIG", str(write_kubeconfig(url, tmp_path)))
+        kube, settings = create_api(Configuration(host=url)), Settings(http_port=0)
+        controller = Controller(kube, Context(kube=kube, nodes=Mock(), settings=settings))
+        serving = asyncio.create_task(app._serve(controller, kube.requests, settings))
+        try:
+            await eventually(lambda: api.watches == len(OWN_KINDS), "the watches")
+            api.kube.put(manifest("World", "aurora", {"paused": True}))
+            await eventually(lambda: api.kube.read("World", "aurora").get("status"), "the status")
+        finally:
+            serving.cancel()
+            await asyncio.wait([serving])
+            await kube.close()
 
 
 async def test_world_deleted_during_a_poll_is_skipped() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -59,13 +60,9 @@ class BusyWorld:
             await eventually(lambda node=node: all(node.ledger.receipt(action.action_id) for action in actions))
 
 
-@pytest.fixture
-async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BusyWorld]:
-    # Disable the timers that admit deferred actions, so that the tests show that the other triggers are enough.
-    monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
-    monkeypatch.setattr(gossip_admission, "DEFERRED_POLL_SECONDS", 600)
-    monkeypatch.setattr(previews, "MISSING_ACTION_RETRIES", 3000)
-    async with memory_world(Material(tmp_path, others=["g0"])) as world:
+@asynccontextmanager
+async def busy_world(folder: Path) -> AsyncIterator[BusyWorld]:
+    async with memory_world(Material(folder, others=["g0"])) as world:
         leader = world.nodes[await eventually(world.writer, what="a writer")].node
         agents, actions = registrations(COUNT)
         await world.commit(leader.config.node_id, actions)
@@ -75,6 +72,16 @@ async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         for node in followers:
             node.metrics._counters.clear()
         yield BusyWorld(world, agents, leader, followers)
+
+
+@pytest.fixture
+async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BusyWorld]:
+    # Disable the timers that admit deferred actions, so that the tests show that the other triggers are enough.
+    monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
+    monkeypatch.setattr(gossip_admission, "DEFERRED_POLL_SECONDS", 600)
+    monkeypatch.setattr(previews, "MISSING_ACTION_RETRIES", 3000)
+    async with busy_world(tmp_path) as world:
+        yield world
 
 
 @pytest.mark.parametrize("late_follower_learns_from", [None, "votes", "block sync"])
@@ -148,6 +155,15 @@ async def test_deferred_actions_survive_the_loss_of_their_gateway_and_the_leader
     actions = await busy.defer_unproposed(monkeypatch)
     await busy.world.nodes[busy.leader.config.node_id].kill()
     await busy.committed(actions)
+
+
+async def test_followers_admit_deferred_actions_once_the_world_is_no_longer_busy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with busy_world(tmp_path) as busy:
+        await busy.defer_unproposed(monkeypatch)
+        await asyncio.sleep(deferred_module.STALL_MS / 1000 + 2 * gossip_admission.DEFERRED_POLL_SECONDS)
+        assert [len(node.mempool) for node in busy.followers] == [COUNT] * 3
 
 
 async def test_deferred_actions_that_the_leader_ignores_are_committed(

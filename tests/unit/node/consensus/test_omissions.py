@@ -90,6 +90,14 @@ async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: P
         assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
 
 
+async def test_followers_confirm_a_failing_action_without_waiting_for_their_turn(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        leader = world.writer()
+        (result,) = await client.submit([ada.act("job.run", {"fail": True})], wait=True)
+        assert result["error"]["code"] == "set_aside"
+        assert world.nodes["g0"].node.writer() == (leader, 1), "no other validator has had to lead"
+
+
 async def test_more_successors_than_a_notice_holds_are_all_set_aside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -80,6 +80,18 @@ async def test_upgraded_node_computes_each_old_snapshot_once(alone: MemoryWorld,
     assert await starts(running, 11, 17) == [6, 12]
 
 
+@pytest.mark.usefixtures("every_other_snapshot")
+async def test_upgraded_node_computes_the_old_snapshots_in_the_background(alone: MemoryWorld) -> None:
+    (running,) = await alone.start("v0", retain_snapshots=1)
+    await grow(alone, "v0", 13)
+    await running.stop()
+    remove_kept_snapshots(Path(running.node.config.data_folder))
+    (running,) = await alone.start("v0", retain_snapshots=1)
+    assert await starts(running, 11) == [0]
+    await eventually(lambda: running.node.ledger.snapshot_before(11) == 6, what="the old snapshot", pause=0.5)
+    assert await starts(running, 11) == [6]
+
+
 async def test_scrub_has_a_lost_kept_snapshot_computed_again(validator: RunningNode) -> None:
     ledger = validator.node.ledger
     ledger._world.delete_for_rewrite(ledger._world.kept_blobs(12, 13))
