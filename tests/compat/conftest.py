@@ -25,7 +25,9 @@ RELEASE_4 = Path(__file__).parent / "release-4"
 """The files of commit 83aa0d45, version 0.3.0, which added protocol version 5, AgentKeys and tickets."""
 RELEASE_5 = Path(__file__).parent / "release-5"
 """The files of commit d09390d0, version 0.4.0, which added protocol version 6, bucket segments and studies."""
-RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5)
+RELEASE_6 = Path(__file__).parent / "release-6"
+"""The files of commit bb75b01a, version 0.5.0, which added protocol version 7, owners and sparse snapshots."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6)
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
 from tests.archives import extract
-from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, ReleasedWorld
+from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, ReleasedWorld
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -33,6 +33,7 @@ STATE_ROOTS = {
     RELEASE_3: "172312188b2670c2e3e8c2174c072e2737eb7aa868c7368bb109aba74ca5feb3",
     RELEASE_4: "e43e7bcee50d80bca6c39764721be29232c74a8716e48040edec7880c91dedf3",
     RELEASE_5: "108483a082d8ece8909a91f73f0c45cac6cfcea7f4aa0b690ee9ad40673b77ae",
+    RELEASE_6: "c569cc2923a0c1de610596081b9a3deab33ac0e1450ad01f09355e04ced13b55",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -80,8 +81,10 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
         (RELEASE_4 / "rules.tar.xz", "026b95c394925e6f727d28fd2151178e114d9e33a816601725604aed03118356"),
         (RELEASE_5 / "denied.tar", "c8eac8f89dbdc8f0c3f014c1e86c5381e414a151bdb744a7884095f3540e31ea"),
         (RELEASE_5 / "rules.tar.xz", "abd321f794477f3324a0901cfc8c2c0ff7160eba7d50461d5358d44c76f87a07"),
+        (RELEASE_6 / "denied.tar", "a1c59fb95461edd819170c90593b6f89f67840e6526c5908d8c73969b39a9bef"),
+        (RELEASE_6 / "rules.tar.xz", "301ea5de9056152a9ce153eb6c3800e0ec231a847578cf5a08a98547b5409bde"),
     ],
-    ids=[f"{version}-{kind}" for version in (3, 4, 5, 6) for kind in ("webassembly", "python")],
+    ids=[f"{version}-{kind}" for version in (3, 4, 5, 6, 7) for kind in ("webassembly", "python")],
 )
 async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     archive: Path, state_root: str, tmp_path: Path
@@ -96,8 +99,11 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     source.close()
 
 
-async def test_released_archive_is_read_through_its_index(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    extract(RELEASE_5 / "indexed.tar.xz", tmp_path)
+@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6], ids=lambda directory: directory.name)
+async def test_released_archive_is_read_through_its_index(
+    recording: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    extract(recording / "indexed.tar.xz", tmp_path)
     with contextlib.closing(ArchiveSource(tmp_path / "world.tar")) as source:
         assert (await source.block(source.header.height)).block.state_root == (tmp_path / "state-root").read_text()
         (action,) = (await source.block(300)).batch.actions

@@ -15,7 +15,7 @@ import pytest
 
 from agentworld.studies import StudyDiffers, StudyStopped
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_5
+from tests.compat.conftest import RELEASE_5, RELEASE_6
 from tests.readme import ROOT
 
 
@@ -34,8 +34,9 @@ def test_a_released_study_reruns_to_its_state_root_unless_an_answer_was_edited(t
 
 
 @pytest.mark.slow
-def test_released_studies_rerun_and_resume_without_asking_again(tmp_path):
-    extract(RELEASE_5 / "studies.tar.xz", tmp_path)
+@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6], ids=lambda directory: directory.name)
+def test_released_studies_rerun_and_resume_without_asking_again(recording, tmp_path):
+    extract(recording / "studies.tar.xz", tmp_path)
     script = runpy.run_path(str(tmp_path / "dice_study.py"))
     study, state_root = script["study"], (tmp_path / "state-root").read_text()
     assert study.rerun(tmp_path / "finished").world.state_root == state_root
