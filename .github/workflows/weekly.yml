@@ -30,6 +30,16 @@ jobs:
       - if: ${{ !cancelled() }}
         run: sudo --preserve-env env "PATH=$PATH" make long
 
+  new-seeds:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: make simulate simulate-nodes SEEDS=200 FROM=$((GITHUB_RUN_NUMBER * 200))
+
   oldest-dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
