@@ -34,10 +34,11 @@ PLUGIN = ("-p", "tests.previous_release.plugin")
         (ONE_CASE, 2, "ERROR test_moved.py"),
         (ONE_CASE.replace("[0]", "") + MOVED_NAME, 1, "XPASS(strict)"),
         (MOVED_NAME + MOVED_NAME.replace("moved", "sample"), 2, "the file can be imported"),
-        (ONE_CASE.replace("once", "twice") + MOVED_NAME, 4, "test_fails_twice[0] names no test that runs"),
-        (ONE_CASE.replace("corrected", "changed"), 4, "needs exactly one reason"),
+        (ONE_CASE.replace("once", "twice") + MOVED_NAME, 2, "test_fails_twice[0] names no test that runs"),
+        (ONE_CASE.replace("corrected", "changed"), 4, "needs exactly one text"),
+        (ONE_CASE.replace('"', "", 2), 4, "allowed.toml: Expected"),
     ],
-    ids=["listed", "unlisted", "unlisted-file", "passing", "importable-file", "missing", "other-reason"],
+    ids=["listed", "unlisted", "unlisted-file", "passing", "importable-file", "missing", "other-reason", "unquoted"],
 )
 def test_the_list_must_name_exactly_the_failures(tmp_path, entries, exit_code, text):
     (tmp_path / "test_sample.py").write_text(SAMPLE)
@@ -46,6 +47,13 @@ def test_the_list_must_name_exactly_the_failures(tmp_path, entries, exit_code, t
     options = ("--allowed-failures=allowed.toml", "--all-public-files", "test_sample.py", "test_moved.py")
     result = run_pytest(tmp_path, "", *PLUGIN, *options)
     assert (result.returncode, text in result.stdout + result.stderr) == (exit_code, True), result.stdout
+
+
+def test_workers_name_an_entry_without_a_test(tmp_path):
+    (tmp_path / "test_sample.py").write_text(SAMPLE)
+    (tmp_path / "allowed.toml").write_text(ONE_CASE + MOVED_NAME)
+    result = run_pytest(tmp_path, "", *PLUGIN, "--allowed-failures=allowed.toml", "--all-public-files", "-n", "1")
+    assert (result.returncode, "test_moved.py names no test that runs" in result.stdout) == (1, True), result.stdout
 
 
 def test_each_test_is_in_one_of_the_two_parts(tmp_path):
@@ -68,7 +76,7 @@ def test_the_tests_of_0_4_0_find_the_new_keys_of_rows_and_the_study_that_asks_ag
         "tests/unit/agentworld/test_world.py::test_events_can_be_filtered_and_read_as_a_table",
     ]
     unchanged = "tests/unit/agentworld/test_studies.py::test_a_terminal_shows_the_cost"
-    command = [sys.executable, "-m", "tests.previous_release", "--release=d09390d0", *changed, unchanged]
+    command = [sys.executable, "-m", "tests.previous_release", "--release=d09390d0", "--tests", *changed, unchanged]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 1
     assert "2 failed, 1 passed" in result.stdout

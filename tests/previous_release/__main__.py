@@ -28,6 +28,8 @@ PUBLIC = (
     # The Python API
     "tests/unit/agentworld/**/test_*.py",
     "tests/unit/client/**/test_*.py",
+    "tests/integration/node/test_*_clients.py",
+    "tests/integration/node/test_mcp_as_player.py",
     "tests/integration/test_dask.py",
     "tests/integration/test_mcp.py",
     "tests/integration/test_type_checkers.py",
@@ -39,10 +41,16 @@ PUBLIC = (
     "tests/integration/test_local_modules.py",
     "tests/integration/test_local_world.py",
     "tests/integration/test_observer.py",
+    "tests/integration/test_pruning.py",
     "tests/integration/test_restore.py",
+    "tests/integration/test_time_control.py",
     # The HTTP API
     "tests/unit/node/api/test_*.py",
+    "tests/integration/node/test_*_access.py",
+    "tests/integration/node/test_access_control.py",
+    "tests/integration/test_api_description.py",
     "tests/integration/test_float_clients.py",
+    "tests/integration/test_js_client.py",
     "tests/integration/test_player_tokens.py",
     "tests/integration/test_typescript_*.py",
     # The manifests
@@ -50,6 +58,7 @@ PUBLIC = (
     "tests/unit/supervisor/test_manifests.py",
     "tests/chart/test_api_server.py",
     "tests/chart/test_chart.py",
+    "tests/integration/test_beats.py",
     "tests/integration/test_genesis_modules.py",
     # The examples of the manual, as far as the files above do not run them
     "tests/unit/node/test_agents.py",
@@ -66,11 +75,11 @@ WHOLE_IN_CI = (
     "tests/unit/agentworld/test_studies.py",
     "tests/unit/agentworld/test_tables.py",
     "tests/unit/agentworld/test_world.py",
-    "tests/unit/cli/commands/test_events.py",
+    "tests/unit/cli/",
     "tests/integration/test_follow_command.py",
     "tests/integration/test_quickstart.py",
 )
-"""CI runs the slow tests of these files too. The whole stage must fit into four minutes on two cores."""
+"""CI runs the slow tests of these files and directories too. The stage must fit into four minutes on two cores."""
 
 
 def build_tree(commit: str, tree: Path) -> None:
@@ -96,17 +105,22 @@ def main() -> int:
         "--release", default=RELEASE, metavar="COMMIT", help="for another release, no failure is allowed"
     )
     parser.add_argument("--part", choices=("ci", "rest", "all"), default="all")
+    parser.add_argument("--tests", nargs="+", metavar="PATH", help="files or tests of the release; default: PUBLIC")
     options, arguments = parser.parse_known_args()
     with tempfile.TemporaryDirectory(prefix="release-") as directory:
         tree = Path(directory)
         build_tree(options.release, tree)
         command = [sys.executable, "-m", "pytest", "-p", "previous_release", "-m", "not long", f"--part={options.part}"]
+        # Chromium aborts its requests whenever a cluster beside these tests changes a network interface.
+        command += ["-k", "not Chromium"]
         command += [f"--whole-in-ci={path}" for path in WHOLE_IN_CI]
         if options.release == RELEASE:
             command.append(f"--allowed-failures={HERE / 'allowed_failures.toml'}")
             if unmatched := [pattern for pattern in (*PUBLIC, *WHOLE_IN_CI) if not any(tree.glob(pattern))]:
                 sys.exit(f"commit {RELEASE} has no file {unmatched[0]}; correct the lists in {__file__}")
-        if not any(argument.startswith("tests/") for argument in arguments):
+        if options.tests:
+            command += options.tests
+        else:
             command += sorted({str(path.relative_to(tree)) for pattern in PUBLIC for path in tree.glob(pattern)})
             command.append("--all-public-files")
         environment = os.environ | {"PYTHONPATH": directory}

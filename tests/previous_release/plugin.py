@@ -16,7 +16,6 @@ import pytest
 
 MOVED = {"agentworld_node.cli": "agentworld_cli", "agentworld_node.supervisor": "agentworld_supervisor"}
 """Private modules and packages that the tests of a release import under an old name."""
-REASONS = ("corrected", "private")
 ALLOWED = pytest.StashKey[dict[str, str]]()
 
 
@@ -43,18 +42,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("previous release")
     group.addoption("--allowed-failures", type=Path, metavar="FILE")
     group.addoption("--part", default="all", help="ci for the quick tests and --whole-in-ci, or rest for the others")
-    group.addoption("--whole-in-ci", action="append", default=[], metavar="FILE")
+    group.addoption("--whole-in-ci", action="append", default=[], metavar="PATH")
     group.addoption("--all-public-files", action="store_true", help="each allowed failure must name a collected test")
 
 
 def read_allowed_failures(path: Path) -> dict[str, str]:
     """Return the reason for each test that must fail."""
+    try:
+        entries = tomllib.loads(path.read_text(encoding="utf-8"))
+    except tomllib.TOMLDecodeError as error:
+        raise pytest.UsageError(f"{path}: {error}; follow the example at its top") from None
     allowed = {}
-    for test, entry in tomllib.loads(path.read_text(encoding="utf-8")).items():
-        reasons = list(entry.items()) if isinstance(entry, dict) else []
-        if len(reasons) != 1 or reasons[0][0] not in REASONS or not reasons[0][1]:
-            raise pytest.UsageError(f"{path}: {test} needs exactly one reason, either `corrected` or `private`")
-        allowed[test] = "{}: {}".format(*reasons[0])
+    for test, entry in entries.items():
+        match list(entry.items()) if isinstance(entry, dict) else None:
+            case [("corrected" | "private" as kind, str(reason))] if reason.strip():
+                allowed[test] = f"{kind}: {reason}"
+            case _:
+                raise pytest.UsageError(f"{path}: {test} needs exactly one text, either `corrected` or `private`")
     return allowed
 
 
@@ -77,11 +81,8 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, p
 
 
 def is_in_ci(item: pytest.Item) -> bool:
-    return bool(item.get_closest_marker("quick")) or file_of(item.nodeid) in item.config.getoption("--whole-in-ci")
-
-
-def file_of(test_id: str) -> str:
-    return test_id.partition("::")[0]
+    is_whole = item.nodeid.startswith(tuple(item.config.getoption("--whole-in-ci")))
+    return is_whole or item.get_closest_marker("quick") is not None
 
 
 # The wrapper sees all tests before -k and -m remove any, and selects after the release has added its default markers.
@@ -95,7 +96,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if not item.get_closest_marker("long"):
                 unused.discard(name)
     if unused and config.getoption("--all-public-files"):
-        raise pytest.UsageError(f"the allowed failure {min(unused)} names no test that runs; correct or remove it")
+        # An exception would end a worker of pytest-xdist, which would not show the message.
+        message = f"the allowed failure {min(unused)} names no test that runs; correct or remove it"
+        config.hook.pytest_collectreport(report=pytest.CollectReport(min(unused), "failed", message, []))
     yield
     if (part := config.getoption("--part")) != "all":
         config.hook.pytest_deselected(items=[item for item in items if is_in_ci(item) != (part == "ci")])
