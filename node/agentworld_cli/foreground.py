@@ -7,7 +7,6 @@ memory.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import gc
 import logging
 import os
@@ -27,14 +26,11 @@ from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
+from agentworld_node.util.heap import tune_malloc
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # mallopt parameters from glibc's malloc.h
-# Each read from a TLS stream allocates 256 KiB for a moment. Below these limits, that costs no system calls.
-_LARGE_ALLOCATION_BYTES = 272 * 1024
-_FREE_HEAP_BYTES = 1024 * 1024
 
 
 def try_run_node_directly(arguments: list[str]) -> bool:
@@ -168,19 +164,6 @@ def tune_garbage_collector() -> None:
     """
     gc.freeze()
     gc.set_threshold(50_000, 4, 100)
-
-
-def tune_malloc() -> None:
-    """Make glibc return the memory of large objects to the system as soon as they are freed.
-
-    By default, glibc raises its mmap threshold after the first large allocation is freed. Later large objects then
-    share the heap with small ones, and fragmentation grows for about an hour. This does nothing if the C library has no
-    ``mallopt``.
-    """
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(_MMAP_THRESHOLD, _LARGE_ALLOCATION_BYTES)
-        mallopt(_TRIM_THRESHOLD, _FREE_HEAP_BYTES)
 
 
 def read_config(path: Path) -> NodeConfig:

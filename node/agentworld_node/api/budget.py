@@ -21,6 +21,7 @@ from collections.abc import Callable
 from functools import partial
 
 from agentworld_core.dataclass import dataclass
+from agentworld_node.util.heap import trim_heap
 
 BUDGET_BYTES = 32 * 1024 * 1024
 # The hard limit is this far above the budget.
@@ -35,6 +36,8 @@ HOLD_SECONDS = 10.0
 POLL_SECONDS = 0.05
 # Buffers above this size are tracked, so that the largest one can be exempted from the budget.
 LARGE_BYTES = 1024 * 1024
+# The heap is trimmed whenever evictions have freed this much.
+TRIM_BYTES = 8 * 1024 * 1024
 
 
 @dataclass(eq=False, kw_only=True)
@@ -166,6 +169,7 @@ class MemoryBudget:
         self.holders: set[Account] = set()
         # The memory of a closed connection is freed only in a later iteration of the event loop.
         self._closing_bytes = 0
+        self._untrimmed_bytes = 0
         self._bytes_by_owner = Counter[str]()
         self._buffers: dict[int, _Buffer] = {}
         self._large_sizes: list[int] = []
@@ -285,3 +289,9 @@ class MemoryBudget:
 
     def _note_freed(self, size: int) -> None:
         self._closing_bytes -= size
+        # Evicted connections leave holes in the heap, which Python's objects and large buffers cannot use. Without
+        # trimming, each kind of stalled client would add its own peak to the memory of the process.
+        self._untrimmed_bytes += size
+        if self._untrimmed_bytes >= TRIM_BYTES:
+            self._untrimmed_bytes = 0
+            trim_heap()
