@@ -12,6 +12,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -73,18 +74,22 @@ async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("cluster", "advice"), [("", "agentworld dev town.py"), ("127.0.0.1", "kubectl get")])
-def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town, cluster, advice):
-    with socket.socket() as deaf:
+def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
+    advice = {"": "agentworld dev town.py", "127.0.0.1": "kubectl get"}
+
+    def run_folk(cluster):
+        there = os.environ | {"AGENTWORLD_GATEWAY": gateway, "KUBERNETES_SERVICE_HOST": cluster}
+        words = [sys.executable, town / "folk.py"]
+        return subprocess.run(words, env=there, capture_output=True, text=True, check=False)
+
+    with socket.socket() as deaf, ThreadPoolExecutor() as threads:  # each script tries to connect for ten seconds
         deaf.bind(("127.0.0.1", 0))
-        there = os.environ | {"AGENTWORLD_GATEWAY": f"http://127.0.0.1:{deaf.getsockname()[1]}"}
-        there["KUBERNETES_SERVICE_HOST"] = cluster
-        done = subprocess.run(
-            [sys.executable, town / "folk.py"], env=there, capture_output=True, text=True, check=False
-        )
-    assert "Traceback" not in done.stderr
-    said = done.stderr.splitlines()[-1]
-    assert (done.returncode, there["AGENTWORLD_GATEWAY"] in said, advice in said) == (1, True, True)
+        gateway = f"http://127.0.0.1:{deaf.getsockname()[1]}"
+        results = list(threads.map(run_folk, advice))
+    for done, remedy in zip(results, advice.values(), strict=True):
+        assert "Traceback" not in done.stderr
+        said = done.stderr.splitlines()[-1]
+        assert (done.returncode, gateway in said, remedy in said) == (1, True, True)
 
 
 @pytest.mark.slow

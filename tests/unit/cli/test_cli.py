@@ -222,7 +222,11 @@ class TestSubmit:
     ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         words = ("submit", *ada, "message.send", '{"to": "ada", "body": "hello"}', "agent.move", '{"to": [1, 1]}')
-        with background_gateway(background, web.Response(body=encode(material.genesis)), hang_up) as gateway:
+        with (
+            background_gateway(background, web.Response(body=encode(material.genesis)), hang_up) as gateway,
+            pytest.MonkeyPatch.context() as patch,
+        ):
+            disable_retries(patch)
             result = invoke(*words, "--gateway", gateway.url)
         assert result.exit_code == NO_ANSWER
         nonce = result.stderr.partition("--nonce ")[2].split()[0]

@@ -141,6 +141,19 @@ async def test_idle_world_repairs_its_backup_after_an_hour(backed_up: MemoryWorl
     assert not open_alerts(backed_up)
 
 
+async def test_a_node_without_blocks_waits_ten_seconds_for_peers_before_it_reads_the_bucket(
+    backed_up: MemoryWorld,
+) -> None:
+    await backed_up.stop()
+    shutil.rmtree(backed_up.material.node_folder("v0") / "data")
+    with_backup(backed_up.material, reached=2)
+    began = time.monotonic()
+    (restored,) = await backed_up.start("v0")
+    await within(lambda: restored.height == 2)
+    assert time.monotonic() - began >= 10
+    await commit_block(backed_up)
+
+
 @pytest.mark.long
 async def test_restored_validators_wait_five_minutes_for_an_absent_one(tmp_path: Path, bucket: Bucket) -> None:
     async with memory_world(with_backup(new_world(tmp_path, 4))) as world:

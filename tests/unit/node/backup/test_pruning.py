@@ -442,6 +442,7 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
     if how == "restore":
         shutil.rmtree(pruned.world.material.node_folder("v0") / "data")
         pruned.configure(reached=13)
+        monkeypatch.setattr("agentworld_node.consensus.validator.ANNOUNCE_SECONDS", 0.05)
     node = (await pruned.start(name)).node
     await pruned.world.height(13)
     await eventually(lambda: node.pruned.height == 8 and not node.pruner.unavailable_blocks, what="a whole history")

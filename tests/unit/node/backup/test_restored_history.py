@@ -25,6 +25,7 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture(autouse=True)
 def _short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0)
+    monkeypatch.setattr("agentworld_node.consensus.validator.ANNOUNCE_SECONDS", 0.05)
     backoff = backfill.Backoff(initial=0.05, maximum=0.05)
     monkeypatch.setattr(backfill, "Backoff", lambda **_: backoff)
 

@@ -89,6 +89,12 @@ def use(node: RunningNode, secrets: Path, spec: ObjectStoreSpec | None = SPEC, *
         bucket.settings.content = changed.content
 
 
+def restore_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the waits for peers before and after a restore, for a world in which no peer has newer blocks."""
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(validator, "ANNOUNCE_SECONDS", 0.05)
+
+
 def names(store: MemoryStore) -> set[str]:
     """Return the object names of the bucket's blobs, which have a two-character prefix."""
     return {name for item in obstore.list(store).collect() if (name := item["path"])[2] == "/"}
@@ -251,7 +257,7 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
     *,
     is_damaged: bool,
 ) -> None:
-    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    restore_quickly(monkeypatch)
     write_key(tmp_path)
     (node,) = await alone.start("v0")
     use(node, tmp_path)
@@ -288,7 +294,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     monkeypatch: pytest.MonkeyPatch,
     text_snapshot: SnapshotAssertion,
 ) -> None:
-    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    restore_quickly(monkeypatch)
     held = asyncio.Event()
     monkeypatch.setattr(backfill.HistoryFetcher, "complete", lambda _: held.wait())
     await filling.stop()
@@ -370,7 +376,7 @@ async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
 async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    restore_quickly(monkeypatch)
     monkeypatch.setattr(validator, "UNREACHABLE_TIMEOUT_SECONDS", 0.05)
     new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
     monkeypatch.setattr(
@@ -508,7 +514,7 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
 ) -> None:
-    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
+    restore_quickly(monkeypatch)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
         use(world.nodes["v0"], tmp_path)
