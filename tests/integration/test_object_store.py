@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import re
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,8 +17,10 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
+from agentworld_node.backup import reader
 from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, RECIPIENT, SECRET, object_store, serving
+from tests.integration.delays import build_environment
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, world
 
 
@@ -26,11 +29,14 @@ def port() -> int:
     return free_port()  # outgoing connections cannot take this port while the server is down
 
 
-async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_path: Path, port: int) -> None:
+async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(
+    tmp_path: Path, port: int, shorten: Callable[..., None]
+) -> None:
     storage = {"objectStore": object_store(port), "snapshotInterval": 4}
     backup = {"recipients": [RECIPIENT], "recoveryPoint": "1h"}
     manifest = world(1, gateway={"replicas": 0}, storage=storage, backup=backup)
-    async with LocalWorld(tmp_path, manifest, SECRET) as local:
+    environment = build_environment({reader: {"RETRY_SECONDS": 2.0}}, shorten)
+    async with LocalWorld(tmp_path, manifest, SECRET, environment=environment) as local:
         with serving(tmp_path, port):
             await local.up()
             actors = agents(3)

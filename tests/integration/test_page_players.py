@@ -22,9 +22,11 @@ from agentworld_control.tickets import TicketKey
 from agentworld_core.access import ClientRules, PlayerRules
 from agentworld_core.messages import genesis_module
 from agentworld_core.player_claims import provider_agent_id
+from agentworld_node.players import issuer_keys
 from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.ports import free_port
 from tests.browser import AWAIT_HANDSHAKES, CONNECTION_PROBLEMS, Chromium, Page, page
+from tests.integration.delays import build_environment
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
 from tests.integration.test_page_access import PROMPT, is_visible, sign_in
 from tests.integration.test_page_agents import join
@@ -130,6 +132,7 @@ def process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProtectedNode]
     folder = tmp_path_factory.mktemp("protected")
     material = Material(folder, validators=("v0",), modules=[genesis_module(manifest, code)])
     node = ProtectedNode(folder, material=material)
+    node.variables = build_environment({issuer_keys: {"MIN_FETCH_INTERVAL_MS": 1000}})
     node.start()
     yield node
     node.end()

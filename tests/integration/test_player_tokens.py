@@ -7,7 +7,7 @@ import json
 import secrets
 import shutil
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +19,11 @@ from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.player_claims import provider_agent_id
+from agentworld_node.players import issuer_keys
 from agentworld_supervisor.ports import free_port
 from agentworld_supervisor.status import WorldState
 from tests.authority import Authority
+from tests.integration.delays import build_environment
 from tests.integration.worlds import LocalWorld, run_cli, world
 from tests.js_packages import with_packages
 from tests.signing_keys import IssuerKey
@@ -169,7 +171,9 @@ async def check_listed_issuer(local: LocalWorld, provider: Provider, url: str, *
     assert rows == [(by_subject, "sub", "ada"), (by_client, "client_id", "ada")]
 
 
-async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: Provider, tmp_path: Path) -> None:
+async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(
+    provider: Provider, tmp_path: Path, shorten: Callable[..., None]
+) -> None:
     old_key, new_key, curve_key = IssuerKey("RS256"), IssuerKey("RS256"), IssuerKey("ES256")
     ada = provider_agent_id(provider.url, "ada")
     await provider.start(IssuerKey("RS256"))
@@ -178,7 +182,8 @@ async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider: P
     of_old_key = await provider.token("ada")
     await provider.stop()
 
-    async with LocalWorld(tmp_path, *manifests(provider)) as local:
+    environment = build_environment({issuer_keys: {"MIN_FETCH_INTERVAL_MS": 200, "POLL_SECONDS": 0.1}}, shorten)
+    async with LocalWorld(tmp_path, *manifests(provider), environment=environment) as local:
         # A world that has never reached its issuer admits none of its tokens, says so, and still accepts tickets.
         local.start()
         await local.when(lambda state: state.is_up, "the gateway listens")

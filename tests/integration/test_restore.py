@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -22,12 +23,15 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
+from agentworld_node.consensus import validator
+from agentworld_node.sync import bucket_fallback
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
 from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.ports import free_port
 from agentworld_supervisor.status import WorldState
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
+from tests.integration.delays import build_environment
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world
 from tests.unit.operator.fake_kube import FakeKube
 
@@ -140,7 +144,9 @@ async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], re
 
 
 @pytest.mark.parametrize("flags", [["--from-snapshot"], pytest.param([], marks=pytest.mark.long)], ids=["last", "all"])
-async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp_path: Path, flags: list[str]) -> None:
+async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(
+    tmp_path: Path, flags: list[str], shorten: Callable[..., None]
+) -> None:
     port, governor = free_port(), generate()
     save(governor, tmp_path / "ada.pem")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
@@ -152,8 +158,10 @@ async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp
         governance={"keys": ["ada"], "threshold": 1},
     )
     (tmp_path / "world.yaml").write_text(yaml.safe_dump_all([manifest, ada]))
+    waits_for_peers = {bucket_fallback: {"RETRY_DELAY_SECONDS": 1.0}, validator: {"ANNOUNCE_SECONDS": 0.25}}
+    environment = build_environment(waits_for_peers, shorten)
     with serving(tmp_path, port):
-        async with LocalWorld(tmp_path, manifest, ada, SECRET) as local:
+        async with LocalWorld(tmp_path, manifest, ada, SECRET, environment=environment) as local:
 
             async def sign(file: str) -> None:
                 document = local.data / "unsigned" / file

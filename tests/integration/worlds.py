@@ -58,8 +58,9 @@ def resource(kind: str, name: str, **spec: Any) -> dict[str, Any]:
 class LocalWorld:
     """A world under a supervisor, with its files in one directory. Leaving the context stops all of its processes."""
 
-    def __init__(self, folder: Path, *manifests: dict[str, Any]):
+    def __init__(self, folder: Path, *manifests: dict[str, Any], environment: dict[str, str] | None = None):
         self.data = folder / "world"
+        self._environment = environment or {}
         self._manifests = folder / "manifests"
         self._manifests.mkdir()
         self._out = folder / "up.log"
@@ -106,6 +107,7 @@ class LocalWorld:
                 stdout=stdout or out,
                 stderr=subprocess.STDOUT,
                 stdin=subprocess.DEVNULL,
+                env=os.environ | self._environment,
                 start_new_session=True,
             )
         return self._supervisor

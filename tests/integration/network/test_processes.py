@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
@@ -120,7 +120,10 @@ async def test_requests_to_a_frozen_peer_time_out_without_blocking_other_peers(
         await publish_until(here, b"again", lambda: (here.peer_id, b"again") in frozen.received)
 
 
-async def test_frozen_peer_is_disconnected_under_load_and_reconnects_on_waking(kind: str) -> None:
+async def test_frozen_peer_is_disconnected_under_load_and_reconnects_on_waking(
+    kind: str, shorten: Callable[..., None]
+) -> None:
+    shorten(stream, "PING_TIMEOUT_SECONDS", 2.0)
     async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         await publish_until(here, b"warm", lambda: all((here.peer_id, b"warm") in p.received for p in (frozen, well)))
         frozen.signal(signal.SIGSTOP)

@@ -36,6 +36,8 @@ class NodeProcess:
         self.log = log
         self.code = ""
         """A directory to put first on PYTHONPATH, such as the code of a release."""
+        self.variables: dict[str, str] = {}
+        """Environment variables that replace those of the test."""
         self._config = config
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -63,8 +65,9 @@ class NodeProcess:
         return (*CLI, "node", "--config", str(self._config), "--log-level", "info")
 
     def environment(self) -> dict[str, str]:
-        path = [self.code, os.environ.get("PYTHONPATH", "")]
-        return os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, path))}
+        variables = os.environ | self.variables
+        path = [self.code, variables.get("PYTHONPATH", "")]
+        return variables | {"PYTHONPATH": os.pathsep.join(filter(None, path))}
 
     def signal(self, number: signal.Signals) -> None:
         assert self._process is not None

@@ -22,8 +22,10 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, InternalKey, ServerCertificate
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_node.api import refusal_pacing
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
 from agentworld_supervisor.ports import free_port
+from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant
 from tests.unit.node.material import WORLD, now_ms, peer_id, registrations
@@ -61,6 +63,8 @@ UNRESTRICTED = statuses(*[ALLOWED] * 6)
 @pytest.fixture(scope="module")
 def process(tmp_path_factory):
     node = ProtectedNode(tmp_path_factory.mktemp("protected"))
+    # The tests of every route provoke hundreds of refusals in a row, which the node would answer ever more slowly.
+    node.variables = build_environment({refusal_pacing: {"REQUEST_CREDITS": 0}})
     node.start()
     yield node
     node.end()

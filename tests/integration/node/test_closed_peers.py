@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -17,7 +17,9 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.signing import add_signature
+from agentworld_node.sync import outage
 from agentworld_supervisor.ports import free_port
+from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, run_cli
 from tests.unit.node.material import PARAMETERS, WORLD, Material, member, peer_id, registrations, signer
 from tests.waiting import until
@@ -52,7 +54,9 @@ async def wait_until_refused(node: NodeProcess) -> None:
     await until(names_the_remedy, f"{node.name} reports that it is refused")
 
 
-async def test_a_closed_world_admits_its_gateway_and_a_listed_observer(tmp_path: Path) -> None:
+async def test_a_closed_world_admits_its_gateway_and_a_listed_observer(
+    tmp_path: Path, shorten: Callable[..., None]
+) -> None:
     material = Material(tmp_path, validators=["v0"], others=["g0"], parameters=LEASELESS)
     material.write_settings({"network": {"libp2p": True}})
     _, actions = registrations(2)
@@ -61,6 +65,7 @@ async def test_a_closed_world_admits_its_gateway_and_a_listed_observer(tmp_path:
         list_only_validators(world)
         protect(validator)
         protect(gateway)
+        gateway.variables = build_environment({outage: {"GRACE_MS": 1000}}, shorten)
         await world.start()
         await world.commit("g0", actions[:1])
 
