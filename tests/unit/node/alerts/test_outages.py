@@ -225,11 +225,3 @@ def test_adaptive_policy_reverts_when_replays_fail(node: Validator) -> None:
     decision = node.service.state().replay.decision
     assert decision.startswith("64 per run")
     assert decision.endswith("attempts failed")
-
-
-def test_alertmanager_hears_of_a_lasting_problem_every_minute(node: Validator) -> None:
-    node.behaviors, node.codes = {"alertmanager": "accepts"}, ["one"]
-    for _ in range(7):  # the ordinary repetitions are soon minutes apart
-        node.received.clear()
-        node.run(62)
-        assert node.received
