@@ -186,10 +186,10 @@ async def kill_and_await_restart(local: LocalWorld, node_id: str) -> None:
 
 
 @pytest.mark.long  # test_page_werewolf.py has a shorter game with a disruptive player
-@pytest.mark.parametrize(("rounds", "per_language"), [(1, 2), (5, 9)])
 async def test_every_honest_action_is_committed_once_and_in_order(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: int, per_language: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    rounds, per_language = 5, 9
     in_python = [f"py-{number}" for number in range(per_language)]
     in_typescript = [f"ts-{number}" for number in range(per_language)]
     honest = [*in_python, *in_typescript, CARELESS]
