@@ -24,7 +24,7 @@ def tune_malloc() -> None:
 
 
 def trim_heap() -> None:
-    """Return the free pages inside glibc's heap to the system. By itself, glibc returns only those at the heap's end.
+    """Return the free pages inside glibc's heap to the system. glibc's ``free`` returns only the heap's end.
 
     This does nothing if the C library has no ``malloc_trim``.
     """
