@@ -6,27 +6,26 @@ import sys
 
 import pytest
 
-PROGRAM = """
-import asyncio, resource
-from agentworld_node.api.budget import BUDGET_BYTES, Account, MemoryBudget
+from tests.readme import ROOT
 
-def resident_mib():
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * resource.getpagesize() / 2**20
+PROGRAM = """
+import asyncio, os
+from agentworld_node.api.budget import BUDGET_BYTES, Account, MemoryBudget
+from tests.bench.processes import memory_mib
 
 async def main():
-    budget, lasting, before = MemoryBudget(), [], resident_mib()
+    budget, lasting, before = MemoryBudget(), [], memory_mib(os.getpid())
     while budget.total_bytes <= 1.4 * BUDGET_BYTES:
         headers = []
         for _ in range(10):
             headers.append(b"x" * (100_000 + len(lasting)))
             lasting.append(b"y" * (2_000 + len(lasting)))
         Account(budget, owner="client", disconnect=headers.clear).charge("headers", sum(map(len, headers)))
-    full = resident_mib()
+    full = memory_mib(os.getpid())
     await asyncio.sleep(1)  # the clients stall
     await budget.make_room("client")
     await asyncio.sleep(0)
-    print(full - before, full - resident_mib())
+    print(full - before, full - memory_mib(os.getpid()))
 
 asyncio.run(main())
 """
@@ -35,6 +34,6 @@ asyncio.run(main())
 @pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc's heap is trimmed; run this test on Debian")
 def test_evicting_connections_shrinks_the_process():
-    output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=120)
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=ROOT, text=True, timeout=120)
     held_mib, returned_mib = map(float, output.split())
     assert returned_mib > held_mib / 2 > 20
