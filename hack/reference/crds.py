@@ -39,7 +39,7 @@ from agentworld_core.manifests.statuses import (
     WorldStatus,
 )
 from agentworld_core.planning.topology import NEW_WORLD
-from reference.crd_size import shorten_world_schema
+from reference.crd_size import shorten_world_columns, shorten_world_schema
 from wirespec.files import ROOT
 from wirespec.schema import field_comments
 
@@ -395,8 +395,12 @@ def build_crd(kind: Kind) -> dict[str, Any]:
         "properties": properties,
         VALIDATIONS: rules_of(kind.spec) + root_rules,
     }
+    columns = [
+        *(column(schema, *item) for item in kind.columns),
+        *(column(schema, *item) | {"priority": 1} for item in kind.wide),
+    ]
     if kind.spec is World:
-        schema = shorten_world_schema(schema)
+        schema, columns = shorten_world_schema(schema), shorten_world_columns(columns)
     subresources: dict[str, Any] = {"status": {}}
     if kind.scale:
         subresources["scale"] = SCALE
@@ -405,10 +409,7 @@ def build_crd(kind: Kind) -> dict[str, Any]:
         "served": True,
         "storage": True,
         "subresources": subresources,
-        "additionalPrinterColumns": [
-            *(column(schema, *item) for item in kind.columns),
-            *(column(schema, *item) | {"priority": 1} for item in kind.wide),
-        ],
+        "additionalPrinterColumns": columns,
         "schema": {"openAPIV3Schema": schema},
     }
     names: dict[str, Any] = {"kind": name, "listKind": f"{name}List", "plural": plural, "singular": name.lower()}

@@ -34,64 +34,51 @@ spec:
     - name: Ready
       type: string
       jsonPath: .status.conditions[?(@.type=="Ready")].status
-      description: Status of the Ready condition.
     - name: Phase
       type: string
       jsonPath: .status.phase
-      description: One-word summary of the conditions.
     - name: Validators
       type: string
       jsonPath: .status.validators.summary
-      description: Ready and desired validators, such as 3/4.
     - name: Height
       type: integer
       jsonPath: .status.head.height
-      description: Height of the latest committed block.
       format: int64
     - name: Writer
       type: string
       jsonPath: .status.sequencer.holder
-      description: Current leader, which is the validator that orders actions.
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp
-      description: Time since the resource was created.
     - name: Backup
       type: date
       jsonPath: .status.storage.bucketTime
-      description: Age of the latest complete backup in the bucket.
     - name: State root
       type: string
       jsonPath: .status.head.stateRoot
-      description: Root hash of the state after the latest block.
       priority: 1
     - name: Epoch
       type: integer
       jsonPath: .status.directory.epoch
-      description: Epoch of the active membership directory.
       format: int64
       priority: 1
     - name: Revoked
       type: integer
       jsonPath: .status.revokedKeys
-      description: Number of revoked keys.
       format: int64
       priority: 1
     - name: Converged
       type: string
       jsonPath: .status.conditions[?(@.type=="RevocationsConverged")].status
-      description: Whether all nodes know the same revoked keys.
       priority: 1
     - name: Dead letters
       type: integer
       jsonPath: .status.deadLetters
-      description: Number of alerts that could not be delivered.
       format: int64
       priority: 1
     - name: Votes
       type: string
       jsonPath: .status.validators.votes
-      description: Available and total voting weight of a shared world.
       priority: 1
     schema:
       openAPIV3Schema:
@@ -101,10 +88,8 @@ spec:
         required: [spec]
         properties:
           apiVersion:
-            description: 'Version of this schema: agentworld.dev/v1alpha1.'
             type: string
           kind:
-            description: Kind of this resource.
             type: string
           metadata:
             type: object
@@ -202,12 +187,10 @@ spec:
                           - rule: self.matches(r'^[0-9A-Za-z][0-9A-Za-z.+-]*$')
                             message: 'is not a version: use letters, digits and . + -, such as 1.0.0'
                         artifact:
-                          description: Location of the module's WebAssembly code.
+                          description: Location of the module's WebAssembly code. It has the fields of spec.genesis.state.
                           type: object
                           properties:
                             configMapKeyRef:
-                              description: ConfigMap key that holds the file, in the namespace of this resource. Set either
-                                this field or blob.
                               type: object
                               required: [name, key]
                               properties:
@@ -216,8 +199,6 @@ spec:
                                   maxLength: 253
                                   minLength: 1
                                 key:
-                                  description: Key of the file in the ConfigMap's binaryData, as written by `kubectl create
-                                    configmap --from-file`.
                                   type: string
                                   maxLength: 253
                                   x-kubernetes-validations:
@@ -225,8 +206,6 @@ spec:
                                     message: 'is not a valid Secret or ConfigMap key: use letters, digits, ''-'', ''.'' and
                                       ''_'''
                             blob:
-                              description: 'Content id of the file: its BLAKE3 hash, as 64 hex digits. The file is searched
-                                for in the ConfigMaps of this namespace that have the label agentworld.dev/artifact: "true".'
                               type: string
                               maxLength: 64
                               x-kubernetes-validations:
@@ -238,8 +217,7 @@ spec:
                   beat:
                     description: Interval between beats, the periodic timer events that let modules act without an action
                       from an agent. 0s disables beats. Beats produce blocks only while an active module subscribes to step.beat.
-                      Fixed when the world is created. The default for a new world is 1s. A duration such as 500ms, 15s, 1m30s
-                      or 24h.
+                      Fixed when the world is created. Defaults to 1s. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -287,7 +265,7 @@ spec:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
                       to upgrade a running world. The default is the newest version. If the image differs from the operator's,
                       it is 3, or 4 with maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit
-                      with the error newer_format. Fixed when the world is created. The default for a new world is 7.
+                      with the error newer_format. Fixed when the world is created. Defaults to 7.
                     type: integer
                     format: int32
                     minimum: 1
@@ -413,12 +391,10 @@ spec:
                     type: object
                     properties:
                       resources:
-                        description: Resource requests and limits of the validator's container.
+                        description: See `kubectl explain validator.spec.resources`.
                         type: object
                         properties:
                           requests:
-                            description: 'Compute resources that are reserved for the container, such as cpu: 250m and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -432,8 +408,6 @@ spec:
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
                           limits:
-                            description: 'Maximum compute resources that the container may use, such as cpu: 2 and memory:
-                              1Gi.'
                             type: object
                             maxProperties: 16
                             additionalProperties:
@@ -454,8 +428,7 @@ spec:
                             cpu: '2'
                             memory: 1Gi
                       env:
-                        description: Additional environment variables for the node's container, such as HTTPS_PROXY. See `kubectl
-                          explain validator.spec.env`.
+                        description: See `kubectl explain validator.spec.env`.
                         type: array
                         maxItems: 32
                         x-kubernetes-list-type: map
@@ -536,8 +509,7 @@ spec:
                           type: string
                           maxLength: 63
                       tolerations:
-                        description: Tolerations that allow the pod to run on tainted Kubernetes nodes. See `kubectl explain
-                          validator.spec.tolerations`.
+                        description: See `kubectl explain validator.spec.tolerations`.
                         type: array
                         maxItems: 32
                         items:
@@ -563,8 +535,7 @@ spec:
                               minimum: 0
                               maximum: 9007199254740991
                       affinity:
-                        description: Node affinity, pod affinity and pod anti-affinity rules for scheduling the pod. See `kubectl
-                          explain validator.spec.affinity`.
+                        description: See `kubectl explain validator.spec.affinity`.
                         type: object
                         properties:
                           nodeAffinity:
@@ -1061,8 +1032,7 @@ spec:
                                                       type: string
                                                       maxLength: 63
                       topologySpreadConstraints:
-                        description: Constraints on how the pods are spread across zones or Kubernetes nodes. By default,
-                          the scheduler spreads them across nodes where possible. See `kubectl explain validator.spec.topologySpreadConstraints`.
+                        description: See `kubectl explain validator.spec.topologySpreadConstraints`.
                         type: array
                         maxItems: 8
                         x-kubernetes-list-type: map
@@ -1175,8 +1145,7 @@ spec:
                           type: string
                           maxLength: 4096
                       volumes:
-                        description: 'Additional volumes for the pod: ConfigMaps, Secrets, temporary directories and ServiceAccount
-                          tokens. See `kubectl explain validator.spec.volumes`.'
+                        description: See `kubectl explain validator.spec.volumes`.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
@@ -1288,7 +1257,7 @@ spec:
                             message: a volume must set exactly one of configMap, secret, emptyDir and projected; other types
                               are not allowed
                       volumeMounts:
-                        description: Mounts of the additional volumes in the node's container. See `kubectl explain validator.spec.volumeMounts`.
+                        description: See `kubectl explain validator.spec.volumeMounts`.
                         type: array
                         maxItems: 16
                         x-kubernetes-list-type: map
@@ -1391,8 +1360,7 @@ spec:
                     default: Byzantine
                   blockInterval:
                     description: Minimum time between two blocks. It is also the longest time that an action waits for the
-                      next block to be proposed. Fixed when the world is created. The default for a new world is 100ms. A
-                      duration such as 500ms, 15s, 1m30s or 24h.
+                      next block to be proposed. Fixed when the world is created. Defaults to 100ms. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1403,15 +1371,14 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   maxActions:
-                    description: Maximum number of actions in a block. Fixed when the world is created. The default for a
-                      new world is 4096.
+                    description: Maximum number of actions in a block. Fixed when the world is created. Defaults to 4096.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4096
                   maxPayloadBytes:
                     description: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same
-                      effect as 960 KiB. Fixed when the world is created. The default for a new world is 4194304.
+                      effect as 960 KiB. Fixed when the world is created. Defaults to 4194304.
                     type: integer
                     format: int32
                     minimum: 1024
@@ -1445,7 +1412,7 @@ spec:
                     maximum: 1000000
                   expiry:
                     description: Time after which a node discards an action that is still pending. 0s disables the expiry.
-                      A duration such as 500ms, 15s, 1m30s or 24h.
+                      A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1477,7 +1444,7 @@ spec:
                 properties:
                   leaseDuration:
                     description: Time for which the leader may fail to renew its lease before another validator takes over.
-                      A duration such as 500ms, 15s, 1m30s or 24h.
+                      A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1490,7 +1457,7 @@ spec:
                     default: 15s
                   renewDeadline:
                     description: Time for which the leader keeps trying to renew its lease before it stops ordering actions.
-                      A duration such as 500ms, 15s, 1m30s or 24h.
+                      A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1503,8 +1470,7 @@ spec:
                     default: 10s
                   retryPeriod:
                     description: Delay between two attempts to acquire or renew the lease. After a successful renewal, the
-                      leader waits twice as long if renewDeadline is at least five times retryPeriod. A duration such as 500ms,
-                      15s, 1m30s or 24h.
+                      leader waits twice as long if renewDeadline is at least five times retryPeriod. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1544,14 +1510,14 @@ spec:
                     default: 262144
                   journalEventsPerSegment:
                     description: Number of events in one segment of the journal, which is the record of all events. Fixed
-                      when the world is created. The default for a new world is 4096.
+                      when the world is created. Defaults to 4096.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 65536
                   snapshotInterval:
                     description: Number of blocks between two snapshots. A snapshot is a copy of the whole state. Fixed when
-                      the world is created. The default for a new world is 256.
+                      the world is created. Defaults to 256.
                     type: integer
                     format: int32
                     minimum: 1
@@ -1665,7 +1631,7 @@ spec:
                     description: Longest time that a block waits before it is written to the bucket. The loss of all nodes
                       loses the blocks of this time, plus the duration of one upload. From protocol version 6, a longer time
                       needs fewer requests. Defaults to 30s, or to 10s in a world that was created with an earlier protocol
-                      version. A change needs no restart. A duration such as 500ms, 15s, 1m30s or 24h.
+                      version. A change needs no restart. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -2960,7 +2926,7 @@ spec:
                               default: 1
                             overlap:
                               description: How long the old value of a generated token remains valid after a rotation. Set
-                                it to 0s to revoke the old value. A duration such as 500ms, 15s, 1m30s or 24h.
+                                it to 0s to revoke the old value. A duration such as 1m30s.
                               type: string
                               minLength: 2
                               maxLength: 32
@@ -4148,10 +4114,7 @@ spec:
                       message: 'each mount must name an item of volumes: add the volume, or remove the mount'
                       fieldPath: .volumeMounts
                   networkPolicyPeers:
-                    description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
-                      controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
-                      an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
-                      See `kubectl explain networkpolicy.spec.ingress.from`.
+                    description: See `kubectl explain world.spec.gateway.networkPolicyPeers`.
                     type: array
                     maxItems: 32
                     items:
@@ -4289,7 +4252,7 @@ spec:
                     default: 4001
                   republishInterval:
                     description: Interval at which a node announces again to its peers which blocks, snapshot and membership
-                      directories it can serve. A duration such as 500ms, 15s, 1m30s or 24h.
+                      directories it can serve. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -4346,7 +4309,7 @@ spec:
                 properties:
                   checkpointInterval:
                     description: Interval at which each node sends its peers a checkpoint, which is a checksum of the revoked
-                      keys that it knows. A duration such as 500ms, 15s, 1m30s or 24h.
+                      keys that it knows. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -4358,8 +4321,7 @@ spec:
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 30s
                   reconcileInterval:
-                    description: Interval at which the nodes' lists of revoked keys are compared. A duration such as 500ms,
-                      15s, 1m30s or 24h.
+                    description: Interval at which the nodes' lists of revoked keys are compared. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -4398,7 +4360,7 @@ spec:
                       suppressWindow:
                         description: Initial time during which an alert with the same node and code is not repeated. While
                           the problem persists, the interval doubles with each repetition, up to 4h. 0s disables the suppression.
-                          A duration such as 500ms, 15s, 1m30s or 24h.
+                          A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4433,8 +4395,7 @@ spec:
                         default: 5
                       backoff:
                         description: Upper bound of the delay after the first failed attempt. The bound doubles with each
-                          further failure, and the actual delay is chosen at random below it. A duration such as 500ms, 15s,
-                          1m30s or 24h.
+                          further failure, and the actual delay is chosen at random below it. A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4447,7 +4408,7 @@ spec:
                         default: 5s
                       maxBackoff:
                         description: Maximum delay between two delivery attempts. Must not be shorter than backoff. A duration
-                          such as 500ms, 15s, 1m30s or 24h.
+                          such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4459,8 +4420,7 @@ spec:
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5m
                       timeout:
-                        description: Timeout for a sink to respond to one attempt. Defaults to 10s. A duration such as 500ms,
-                          15s, 1m30s or 24h.
+                        description: Timeout for a sink to respond to one attempt. Defaults to 10s. A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4519,21 +4479,18 @@ spec:
                                           and ''_'''
                             alertmanager:
                               description: Send alerts to a Prometheus Alertmanager through its API v2. Give the base URL,
-                                without /api/v2/alerts. The key in secretRef is sent as a bearer token.
+                                without /api/v2/alerts. The key in secretRef is sent as a bearer token. It has the fields
+                                of webhook.
                               type: object
                               required: [url]
                               properties:
                                 url:
-                                  description: HTTP or HTTPS URL to which alerts are sent. It must not contain credentials;
-                                    use secretRef for those.
                                   type: string
                                   maxLength: 2048
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^(?i:https?)://[^/@\s]+(/\S*)?$')
                                     message: must be an http or https URL without credentials; put the credentials in secretRef
                                 secretRef:
-                                  description: Secret entry that holds the key for authenticating requests. If omitted, requests
-                                    are not authenticated.
                                   type: object
                                   required: [name]
                                   properties:
@@ -4542,7 +4499,6 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Key of the entry in the Secret that holds the value. Defaults to token.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -4569,8 +4525,7 @@ spec:
                 type: object
                 properties:
                   interval:
-                    description: Interval between two replay runs for the dead letters of a node. A duration such as 500ms,
-                      15s, 1m30s or 24h.
+                    description: Interval between two replay runs for the dead letters of a node. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -4739,7 +4694,7 @@ spec:
               fieldPath: .network.peers
           status:
             description: Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost.
-              The page Custom resources of the manual describes the nested fields.
+              The page Custom resources of the manual describes all nested fields.
             type: object
             properties:
               observedGeneration:
@@ -4760,10 +4715,12 @@ spec:
                   required: [type, status, lastTransitionTime, reason, message]
                   properties:
                     type:
+                      description: Type of the condition, such as Ready.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     status:
+                      description: 'Status of the condition: True, False or Unknown.'
                       type: string
                       maxLength: 32
                       enum: ['True', 'False', Unknown]
@@ -4777,10 +4734,12 @@ spec:
                       maxLength: 40
                       format: date-time
                     reason:
+                      description: Stable, machine-readable reason for the status, in CamelCase.
                       type: string
                       maxLength: 64
                       pattern: ^[A-Z][A-Za-z0-9]*$
                     message:
+                      description: Human-readable explanation of the status, with the steps to take if there is a problem.
                       type: string
                       maxLength: 4096
               waits:
@@ -4814,6 +4773,7 @@ spec:
                 type: object
                 properties:
                   height:
+                    description: Height of the block.
                     type: integer
                     format: int64
                   blockHash:
@@ -4837,6 +4797,8 @@ spec:
                 type: object
                 properties:
                   holder:
+                    description: Id of the validator that holds the Lease and is therefore the leader. Empty while there is
+                      no leader.
                     type: string
                   term:
                     type: integer
@@ -4909,6 +4871,7 @@ spec:
                     type: string
                     pattern: ^[0-9a-f]{64}$
                   appliedBy:
+                    description: Number of nodes, including gateways and observers, that have activated this directory.
                     type: integer
                     format: int32
               revocations:
@@ -4921,9 +4884,11 @@ spec:
                   required: [keyId]
                   properties:
                     keyId:
+                      description: Id of the revoked key.
                       type: string
                       pattern: ^[0-9a-f]{32}$
                     reason:
+                      description: Reason that was given for the revocation.
                       type: string
                     revokedAt:
                       type: string
@@ -4932,9 +4897,13 @@ spec:
                       type: string
                       pattern: ^[0-9a-f]{64}$
                     appliedBy:
+                      description: Number of nodes, including gateways and observers, that have confirmed that they reject
+                        the key.
                       type: integer
                       format: int32
                     pendingNodes:
+                      description: Nodes that have not confirmed the revocation yet. Suspended and leaving validators are
+                        not listed.
                       type: array
                       x-kubernetes-list-type: set
                       items:
@@ -4994,16 +4963,21 @@ spec:
                   required: [targetNode]
                   properties:
                     targetNode:
+                      description: Name of the Validator that this entry describes.
                       type: string
                     lastReplayTime:
                       type: string
                       format: date-time
                     nextReplayTime:
+                      description: Time at which the next replay is due, which is lastReplayTime plus spec.replay.interval.
+                        Not set before the first replay, while there are no dead letters, or while spec.replay.suspend is
+                        true.
                       type: string
                       format: date-time
                     preferCapacityEvicted:
                       type: boolean
                     deadLetters:
+                      description: Number of dead letters that the validator currently holds.
                       type: integer
                       format: int64
                     pending:
@@ -5080,6 +5054,7 @@ spec:
                   required: [hash, validator]
                   properties:
                     hash:
+                      description: BLAKE3 hash of the proof.
                       type: string
                       pattern: ^[0-9a-f]{64}$
                     height:
@@ -5103,6 +5078,8 @@ spec:
                       type: string
                       format: date-time
                     proof:
+                      description: 'Both signed messages, in the form that `agentworld evidence check` reads: the Equivocation
+                        wire message in base64, at most 944 characters long.'
                       type: string
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
                     validator:
@@ -5115,6 +5092,8 @@ spec:
                     type: integer
                     format: int32
                   address:
+                    description: Host and port to pass to `agentworld observe --peer`. Not set unless the peer port is exposed
+                      outside the cluster.
                     type: string
               storage:
                 description: Replication of the ledger across the validators and the bucket. A complete copy has all blocks
@@ -5122,36 +5101,54 @@ spec:
                 type: object
                 properties:
                   holders:
+                    description: 'Number of complete copies of the ledger: validators that had all of it when they last checked
+                      their disks, plus the bucket.'
                     type: integer
                     format: int32
                   wanted:
                     type: integer
                     format: int32
                   missing:
+                    description: Number of blocks and parts of blocks that validators are missing and are fetching from their
+                      peers.
                     type: integer
                     format: int64
                   pendingNodes:
+                    description: Validators with the role storage that do not have a complete copy yet, or do not respond.
                     type: array
                     x-kubernetes-list-type: set
                     items:
                       type: string
                   secondsLeft:
+                    description: Approximate time until the first validator fills its volume or reaches maxBlobBytes at the
+                      recent rate, up to one year. Absent while it is unknown.
                     type: integer
                     format: int64
                   bucketComplete:
+                    description: Whether the bucket in spec.storage.objectStore holds the complete ledger, except for the
+                      blocks within the recovery point. The bucket counts toward holders only if it also has a key backup,
+                      or if you supplied all keys yourself.
                     type: boolean
                   bucketHeight:
+                    description: Height up to which the bucket holds every block. These blocks can be restored if all nodes
+                      are lost.
                     type: integer
                     format: int64
                   bucketProblem:
+                    description: Description of a problem with the bucket, and how to fix it. Set if nodes cannot use the
+                      bucket, if new blocks do not reach it, or if the world could not be restored from it.
                     type: string
                   bucketTime:
                     type: string
                     format: date-time
                   bucketNeededBlocks:
+                    description: Number of old blocks that no running node has fetched yet after a restore. While this is
+                      set, keep the bucket from which the World was restored.
                     type: integer
                     format: int64
                   bucketNeededFor:
+                    description: Estimated time until a node has these blocks, such as 2h5m. Not set while the nodes make
+                      no progress.
                     type: string
                   recoveryPoint:
                     type: string
