@@ -508,6 +508,11 @@ class NodeStatus:
     """Why the node has failed to fetch the signing keys of the players' issuer, or ``pending`` before its first try."""
     unrecorded_bans: tuple[UnrecordedBan, ...] = _json_field(_bans)
     """The bans for which the control plane has yet to revoke player tokens."""
+    settings_revision: str = _json_field(_text)
+    """The revision of the settings that the node has loaded; empty if they have none, or if its release reports none.
+
+    The ``bucket_`` fields describe the bucket and the key backup of these settings.
+    """
 
     @property
     def in_sync(self) -> bool:

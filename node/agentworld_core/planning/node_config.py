@@ -179,6 +179,8 @@ class NodeSettings:
       height in it.
     - ``instance``: what tells these nodes from a copy of them.
     - ``place``: the pods that belong to the instance. It is read only at startup.
+    - ``revision``: the control plane's name for these settings. A node reports it as ``settings_revision``, which tells
+      the control plane whether the node's status describes the current bucket or a former one.
     """
 
     mempool: MempoolSpec = dataclasses.field(default_factory=MempoolSpec)
@@ -200,6 +202,7 @@ class NodeSettings:
     restored: RestoreSpec | None = None
     instance: Instance = Instance()
     place: Place = Place()
+    revision: Annotated[str, text()] = ""
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""

@@ -145,6 +145,7 @@ class StatusReporter:
             unrecorded_bans=node.access_file.bans.report(node.ledger.chain.tree)
             if node.access_file and node.ledger.executes
             else (),
+            settings_revision=node.settings_file.content.revision,
         )
 
     def _active_modules(self) -> tuple[ActiveModule, ...]:

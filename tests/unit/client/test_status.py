@@ -132,6 +132,7 @@ DOCUMENT: dict[str, Any] = {
         }
     ],
     "access_revision": "9251d7a054647ea4",
+    "settings_revision": "5c0e1b7d22a94f36",
     "issuer_problem": "pending",
     "unrecorded_bans": [{"ban_id": "0a", "agent_ids": ["eve"]}],
     "alerts": {
@@ -242,6 +243,7 @@ STATUS = NodeStatus(
         ),
     ),
     access_revision="9251d7a054647ea4",
+    settings_revision="5c0e1b7d22a94f36",
     issuer_problem="pending",
     unrecorded_bans=(UnrecordedBan(ban_id="0a", agent_ids=("eve",)),),
     alerts=AlertsState(
