@@ -558,6 +558,9 @@ class NodeStatus:
                 value = value or None
             part = document.setdefault(group, {}) if group else document
             part[name] = list(value) if isinstance(value, tuple) else value
+        if not self.settings_revision:
+            # Programs compare whole documents, so a status without a revision keeps the keys of earlier releases.
+            del document["settings_revision"]
         return document
 
     @classmethod

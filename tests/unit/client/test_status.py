@@ -267,6 +267,12 @@ STATUS = NodeStatus(
 )
 
 
+def test_a_status_without_a_settings_revision_has_no_key_for_it() -> None:
+    document = NodeStatus().to_json()
+    assert "settings_revision" not in document
+    assert NodeStatus.from_json(document).settings_revision == ""
+
+
 def test_status_round_trips_in_the_released_format() -> None:
     assert json.loads(json.dumps(STATUS.to_json())) == DOCUMENT
     assert NodeStatus.from_json(DOCUMENT) == STATUS
