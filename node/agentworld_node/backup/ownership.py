@@ -36,6 +36,7 @@ from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.planning.node_config import Instance
+from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 
 log = logging.getLogger(__name__)
@@ -74,7 +75,7 @@ class NotOwner(NotAvailable):
 class _View:
     """What a node knows about the owners of one bucket. Times are monotonic, unless their name ends with ``ms``."""
 
-    spec: ObjectStoreSpec | None
+    bucket: BucketState
     instance: Instance
     owners: Owners = dataclasses.field(default_factory=Owners)
     standing: Standing | None = None
@@ -104,22 +105,22 @@ class BucketOwnership:
 
     def __post_init__(self) -> None:
         self._ledger = self.bucket.ledger
-        self._known = _View(spec=None, instance=Instance())
+        self._known = _View(bucket=BucketState(spec=None), instance=Instance())
         self._lock = asyncio.Lock()
         self._first_look_until = time.monotonic() + FIRST_LOOK_SECONDS
 
     @property
     def _view(self) -> _View:
-        spec, instance = self.bucket.spec(), self.bucket.settings.content.instance
-        if (spec, instance) != (self._known.spec, self._known.instance):
-            self._known = _View(spec=spec, instance=instance)
+        state, instance = self.bucket.state, self.bucket.settings.content.instance
+        if state is not self._known.bucket or instance != self._known.instance:
+            self._known = _View(bucket=state, instance=instance)
         return self._known
 
     @property
     def standing(self) -> Standing | None:
         """The standing of this node's instance, or None until the bucket has answered."""
         view = self._view
-        return view.standing if view.spec is not None and view.instance.id else Standing.OWNER
+        return view.standing if view.bucket.spec is not None and view.instance.id else Standing.OWNER
 
     @property
     def is_owner(self) -> bool:
@@ -189,7 +190,7 @@ class BucketOwnership:
         view = self._view
         if not view.instance.id:
             return
-        if spec != view.spec:
+        if spec != view.bucket.spec:
             raise NotOwner("the World has switched to another bucket")
         async with self._lock:
             # The monotonic clock stands still while a machine is suspended.
@@ -214,8 +215,10 @@ class BucketOwnership:
 
     async def look_if_due(self) -> None:
         """Look at the records if it is time. An error of the bucket is recorded in ``problem``, and retried later."""
-        view, spec = self._view, self._view.spec
+        view, spec = self._view, self._view.bucket.spec
         if spec is None or not view.instance.id or time.monotonic() < view.next_look_at:
+            return
+        if self.bucket.awaits_credentials:
             return
         before = self.blocker or self.problem
         try:

@@ -63,11 +63,14 @@ class Pruner:
     ledger: Ledger
     bucket: BucketUploader
     pruned: PrunedHistory
-    is_intact: bool = False
-    """Whether the last check found the pruned blocks in the bucket."""
     _has_checked: bool = False
     _sampled_spec: ObjectStoreSpec | None = None
     _next_sample_at: float = 0.0
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the last check found the pruned blocks in the configured bucket."""
+        return self.bucket.state.has_pruned_blocks
 
     @property
     def is_enabled(self) -> bool:
@@ -100,13 +103,15 @@ class Pruner:
 
     async def run(self) -> None:
         """Prune old blocks and spot-check the pruned ones until canceled. A bucket error suspends only the pruning."""
-        checked_at = -math.inf
+        state, checked_at = self.bucket.state, -math.inf
         while True:
+            if state is not self.bucket.state:
+                state, checked_at = self.bucket.state, -math.inf
             if not (self.is_enabled or self.pruned.height):
                 self.pruned.damage.clear()
                 self.pruned.damaged_table = None
-                self.bucket.pruning_problem = ""
-            elif time.monotonic() >= checked_at + self._check_interval():
+                state.pruning_problem = ""
+            elif time.monotonic() >= checked_at + self._check_interval() and not self.bucket.awaits_credentials:
                 await self._run_once()
                 checked_at = time.monotonic()
             await sleep_aligned(POLL_SECONDS)
@@ -127,26 +132,26 @@ class Pruner:
         return self.is_enabled and self.ledger.first_height - 1 > self.pruned.height
 
     async def _run_once(self) -> None:
+        state = self.bucket.state
         try:
             await self._check_and_prune()
         except ChecksumRequired:
-            self.bucket.use_checksums(self.bucket.spec())
+            self.bucket.use_checksums(state.spec)
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
-            if str(error) != self.bucket.pruning_problem:
+            if str(error) != state.pruning_problem:
                 log.warning("pruning is suspended: %s", error)
-            self.is_intact = False
-            self.bucket.pruning_problem = str(error)
+            state.has_pruned_blocks, state.pruning_problem = False, str(error)
         else:
-            self.bucket.pruning_problem = ""
+            state.pruning_problem = ""
 
     async def _check_and_prune(self) -> None:
         """Spot-check the blocks that are already pruned, and then prune as many further blocks as possible.
 
         Blocks are verified in the bucket and deleted from disk in units of 256, one page of the bucket's block index.
         """
-        spec = self.pruned.required_spec()
+        state, spec = self.bucket.state, self.pruned.required_spec()
         with self.bucket.open_for_writing(spec) as store:
             snapshots = SnapshotUploader(ledger=self.ledger, store=store, is_compressed=writes_segments(self.ledger))
             while True:
@@ -159,14 +164,14 @@ class Pruner:
                 except TimeoutError:
                     message = f"the bucket {spec.bucket} did not respond within {CHECK_TIMEOUT_SECONDS:g} s"
                     raise BucketUnavailable(message, field=FIELD, remedy="check the object store") from None
-                self.is_intact = True
+                state.has_pruned_blocks = True
                 await self.ledger.retention.delete_archived()  # a crash may have interrupted the last deletion
                 first = self._next_page()
                 if first is None:
                     return
                 await snapshots.upload_due(range(first, first + PAGE_ROWS))
                 await self._verify_page(store, first)
-                if self.bucket.spec() != spec or self._next_page() != first or self.pruned.damage:
+                if self.bucket.state is not state or self._next_page() != first or self.pruned.damage:
                     return  # the World or the bucket has changed while we were reading
                 await self.ledger.retention.prune_through(first + PAGE_ROWS - 1)
                 log.info("pruned the blocks up to height %d after verifying them in the bucket", first + PAGE_ROWS - 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -23,6 +24,7 @@ from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_RESPONSE_DATA_BYTE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound, TooLarge
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
+from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 
@@ -32,6 +34,8 @@ T = TypeVar("T")
 
 RETRY_SECONDS = 30.0
 REUSE_SECONDS = 60.0
+MOUNT_SECONDS = 180.0
+"""The time that a pod waits for the credentials of a new bucket. A kubelet can take two minutes to update a volume."""
 
 FIELD = "spec.storage.objectStore"
 RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStore back at the bucket that has them"
@@ -105,9 +109,7 @@ class BucketReader:
 
     ledger: Ledger
     settings: SettingsFile
-    problem: str = ""
-    """The last error of the bucket, with its remedy. Empty while the bucket works."""
-    _retry_at: float = 0.0
+    _state: BucketState = dataclasses.field(default_factory=lambda: BucketState(spec=None))
     _source: Reused[BucketSource] = dataclasses.field(default_factory=Reused)
 
     def configured_source(self) -> RestoreSpec:
@@ -123,6 +125,39 @@ class BucketReader:
         Other nodes do not need the bucket, because they fetch missing data from the storage nodes.
         """
         return self.configured_source().from_ if self.ledger.retention.keeps_history else None
+
+    def follow_settings(self) -> None:
+        """Discard the findings about the former bucket if the settings have changed it."""
+        if (spec := self.spec()) != self._state.spec:
+            self._state = self._state.create_successor(spec)
+
+    @property
+    def state(self) -> BucketState:
+        """The findings about the configured bucket. Take it before a request, and record the result in it."""
+        self.follow_settings()
+        return self._state
+
+    @property
+    def problem(self) -> str:
+        """The last error of the bucket, with its remedy. Empty while the bucket works."""
+        return self.state.problem
+
+    @property
+    def awaits_credentials(self) -> bool:
+        """Whether the Secret of a newly configured bucket may still be on its way to this pod.
+
+        The kubelet updates the volumes with the settings and with the credentials independently. A request in between
+        would fail, and tell the user to correct a Secret that is valid.
+        """
+        state, settings = self.state, self.settings.content
+        is_pod = bool(settings.place.token_file)
+        if state.spec is None or not is_pod or state.has_seen_credentials:
+            return False
+        if time.monotonic() >= state.configured_at + MOUNT_SECONDS:
+            return False
+        paths = (Path(settings.secrets_folder, entry.file_name) for entry in state.spec.secrets)
+        state.has_seen_credentials = all(map(os.path.exists, paths))
+        return not state.has_seen_credentials
 
     @property
     def last_readable_height(self) -> int | None:
@@ -141,16 +176,12 @@ class BucketReader:
 
     @property
     def is_suspended(self) -> bool:
-        """Whether reads are suspended because the bucket has failed recently."""
-        return time.monotonic() < self._retry_at
+        """Whether reads are suspended because the bucket has failed recently, or its credentials have yet to arrive."""
+        return time.monotonic() < self.state.retry_at or self.awaits_credentials
 
     def suspend_reads(self) -> None:
         """Suspend reads, for example after one has timed out elsewhere, so that its fallback does not wait as well."""
-        self._retry_at = time.monotonic() + RETRY_SECONDS
-
-    def _clear_problem(self) -> None:
-        if self.problem:
-            self.problem, self._retry_at = "", 0.0
+        self.state.retry_at = time.monotonic() + RETRY_SECONDS
 
     def connect(self, spec: ObjectStoreSpec) -> ObjectStore:
         """Return a store for reading from a bucket. Use it within ``explained_errors``."""
@@ -185,13 +216,14 @@ class BucketReader:
         Returns None if there is no bucket, if reads are suspended, or if the operation fails. The error is then
         recorded in ``problem``; it is raised only if this node's ledger has failed.
         """
-        spec = self.spec()
+        state = self.state
+        spec = state.spec
         if spec is None or self.is_suspended:
             return None
         up_to = self.last_readable_height
         try:
             source = self._source.get(
-                (spec, self.ca_bundle, up_to),
+                (state, self.ca_bundle, up_to),
                 lambda: BucketSource(self.connect(spec), self.ledger.genesis_hash, up_to=up_to),
             )
             with explained_errors(spec, field=self.field):
@@ -199,18 +231,17 @@ class BucketReader:
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise
-            self._record_error(error)
+            self._record_error(state, error)
             return None
-        self._clear_problem()
+        state.clear_problem()
         return result
 
-    def _record_error(self, error: AgentWorldError) -> None:
+    def _record_error(self, state: BucketState, error: AgentWorldError) -> None:
         """Record a bucket error, log it unless it repeats the last one, and suspend reads."""
-        if str(error) != self.problem:
+        if str(error) != state.problem:
             log.warning("%s", error)
-        self.problem = str(error)
+        state.problem, state.retry_at = str(error), time.monotonic() + RETRY_SECONDS
         self._source.forget()
-        self.suspend_reads()
 
 
 class RestoreBucket(BucketReader):

@@ -35,6 +35,7 @@ from agentworld_client.status import BACKUP_DAMAGED
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_node.backup.bucket_state import location_of
 from agentworld_node.backup.index import BucketIndex
 from agentworld_node.backup.read_back import ReadBack
 from agentworld_node.backup.segment_writer import find_gaps
@@ -69,7 +70,8 @@ Check = Callable[[], Awaitable[str]]
 class ScanRecord:
     """The state that a node keeps between its scans. ``unread`` is the rest of the round.
 
-    The snapshots up to the height ``swept`` were considered for the bucket with the digest ``swept_bucket``.
+    ``swept_bucket`` is the digest of the bucket that was scanned last, and that has the ``damage``. The snapshots up to
+    the height ``swept`` were considered for it.
     """
 
     count: int = 0
@@ -114,6 +116,10 @@ class BucketScanner:
     def damage(self) -> str:
         """A description of damage that this node could not repair, or an empty string."""
         return self._record.damage and f"{BACKUP_DAMAGED}: {self._record.damage}"
+
+    def damage_in(self, spec: ObjectStoreSpec) -> str:
+        """Return ``damage`` unless it was found in another bucket. Records of earlier releases name no bucket."""
+        return self.damage if self._record.swept_bucket in ("", _digest_of(spec)) else ""
 
     def becomes_due(self, index: BucketIndex) -> bool:
         """Return True once when a further scan is due, so that the caller can prepare the index."""
@@ -190,7 +196,7 @@ class BucketScanner:
         share = max(2, HOURLY_OLD_READS // len(self._ledger.next_directory().members))
         scan, before = _Scan(index, spec), self.damage
         record = await scan.run(self._record, old_reads=share if spec == self._scanned_spec else MAX_OLD_READS)
-        bucket = content_id(f"{spec.url} {spec.bucket} {spec.prefix}".encode())[:16]
+        bucket = _digest_of(spec)
         swept = min(self._record.swept, scan.intact_through) if bucket == record.swept_bucket else 0
         self._record = dataclasses.replace(record, swept=swept, swept_bucket=bucket)
         self._scanned_spec, self._last = spec, scan if self.damage else None
@@ -330,6 +336,10 @@ class _Scan:
             self._reader.clear_caches()
             height = stop
         return _merge(missing)
+
+
+def _digest_of(spec: ObjectStoreSpec) -> str:
+    return content_id(location_of(spec).encode())[:16]
 
 
 def _up_to(ranges: Iterable[range], last: int) -> list[range]:

@@ -30,6 +30,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.recovery_point import recovery_point_ms
+from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.index import BucketIndex, uses_segments
 from agentworld_node.backup.ownership import BucketOwnership, NotOwner
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
@@ -57,42 +58,41 @@ class BucketUploader(BucketReader):
 
     restore_bucket: BucketReader | None = None
     """The bucket from which the world was restored, if that is a different one."""
-    scanned_spec: ObjectStoreSpec | None = None
-    """The bucket that was scanned last, unless it has failed since."""
     checksum_required_spec: ObjectStoreSpec | None = None
     """The bucket that has rejected an upload without a checksum. Further uploads to it include checksums."""
-    complete_ms: int = 0
-    """The Unix time at which the bucket was last known to have all of this node's data, or 0 if it never was."""
-    has_keys: bool = False
-    """Whether the bucket has the current encrypted backup of the world's private keys."""
-    pruning_problem: str = ""
-    """The error that has suspended the pruning of old blocks to the bucket, or an empty string.
-
-    While it is set, the bucket does not count as a complete copy of the ledger.
-    """
 
     def __post_init__(self) -> None:
         self.ownership = BucketOwnership(bucket=self, connect=self._connect, use_checksums=self.use_checksums)
         self._scanner = BucketScanner(self.ledger)
-        self._started_ms = unix_ms()
-        self._backlog = Backlog(time.monotonic())
+        self._age_from_ms = unix_ms()
         self._turn = _draw_turn(streak=0)
         # The ledger's height and the time at the last connection or change of keys. Only the blocks up to that height
         # are due at once, so that a restored copy does not write before the original, whose blocks are older.
         self._urgent = (0, math.inf)
-        # The bucket that was accessed last, and the last height that its index lists.
-        self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
-        # The bucket whose worlds were listed last, and the genesis hashes of the other worlds in it.
-        self._other_worlds: tuple[ObjectStoreSpec | None, tuple[str, ...]] = (None, ())
-        self._uploaded = 0
-        self._has_loss = False  # whether segments before the last one are missing
-        self._has_gap = False  # whether the index ends below the ledger's first block, so that we cannot append
 
     @property
     def height(self) -> int:
         """The height up to which the bucket has all blocks, or 0 if that is not known for the configured bucket."""
-        spec, height = self._listed
-        return height if spec is not None and spec == self.spec() and self.ownership.is_owner else 0
+        return self.state.listed_height if self.ownership.is_owner else 0
+
+    @property
+    def complete_ms(self) -> int:
+        """The Unix time at which the bucket was last known to have all of this node's data, or 0 if it never was."""
+        return self.state.complete_ms
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether the bucket has the current encrypted backup of the world's private keys."""
+        name = self.settings.content.sealed.name
+        return bool(name) and name == self.state.key_backup
+
+    @property
+    def pruning_problem(self) -> str:
+        """The error that has suspended the pruning of old blocks to the bucket, or an empty string.
+
+        While it is set, the bucket does not count as a complete copy of the ledger.
+        """
+        return self.state.pruning_problem
 
     @property
     def other_worlds(self) -> tuple[str, ...] | None:
@@ -100,8 +100,7 @@ class BucketUploader(BucketReader):
 
         The operator needs them to detect a new world beside a former one, if it cannot read the bucket itself.
         """
-        spec, hashes = self._other_worlds
-        return hashes if spec is not None and spec == self.spec() else None
+        return self.state.other_worlds
 
     @property
     def uploaded_height(self) -> int:
@@ -109,7 +108,7 @@ class BucketUploader(BucketReader):
 
         ``height`` can be greater, because other nodes upload to the same bucket and may be ahead of this one.
         """
-        return min(self._uploaded, self.height)
+        return min(self.state.uploaded_height, self.height)
 
     @property
     def recovery_point_ms(self) -> int:
@@ -121,7 +120,7 @@ class BucketUploader(BucketReader):
         """The age of this node's oldest block that is not known to be in the bucket, or 0 if there is none."""
         if self.spec() is None or self.height >= self.ledger.height:
             return 0.0
-        return time.monotonic() - self._backlog.waiting_since(self.height + 1)
+        return time.monotonic() - self.state.backlog.waiting_since(self.height + 1)
 
     @property
     def lag_reason(self) -> str:
@@ -130,13 +129,13 @@ class BucketUploader(BucketReader):
             return blocker
         if self.spec() is None or self.height >= self.ledger.height:
             return ""
-        if self._has_gap:
+        if self.state.has_gap:
             after = f" after {self.height}" if self.height else ""
             return (
                 f"no block{after} has been uploaded to the bucket yet, because the nodes must first fetch the older "
                 "blocks"
             )
-        if self._has_loss:
+        if self.state.has_loss:
             return (
                 f"the bucket has lost blocks after {self.height}; restore its objects from a copy if no node has them"
             )
@@ -147,14 +146,17 @@ class BucketUploader(BucketReader):
     @property
     def damage(self) -> str:
         """A description of damage in the bucket that this node could not repair, or an empty string."""
-        return "" if self.spec() is None or self.ownership.blocker else self._scanner.damage
+        spec = self.spec()
+        return "" if spec is None or self.ownership.blocker else self._scanner.damage_in(spec)
 
     @property
     def is_complete(self) -> bool:
         """Whether the configured bucket is a complete copy of the ledger, apart from blocks that are not late yet."""
+        # A complete bucket without keys would tell the user to add the recipients that the World already has.
+        awaits_keys = bool(self.settings.content.sealed.name) and not self.has_keys
         return (
-            self.scanned_spec is not None
-            and self.scanned_spec == self.spec()
+            self.state.is_scanned
+            and not awaits_keys
             and not self.lag_reason
             and not self.damage
             and not self.pruning_problem
@@ -163,38 +165,45 @@ class BucketUploader(BucketReader):
 
     @property
     def age_seconds(self) -> float:
-        """The time since the bucket was last a complete copy, or since startup if it never was; 0 without a bucket."""
-        return 0.0 if self.spec() is None else (unix_ms() - (self.complete_ms or self._started_ms)) / 1000
+        """The time since any bucket was last a complete copy, or since startup if none was; 0 without a bucket."""
+        return 0.0 if self.spec() is None else (unix_ms() - self._age_from_ms) / 1000
 
     async def run(self) -> None:
         """Upload new blocks and missing blobs until canceled. Bucket errors are recorded in ``problem`` and retried."""
-        spec = self.spec()
         while True:
-            if spec != self.spec():
-                spec, self._backlog = self.spec(), Backlog(time.monotonic())
-            key_digest = self._key_digest(spec)
+            await self._wait_for_credentials()
+            state = self.state
+            key_digest = self._key_digest(state.spec)
             try:
-                if spec is not None:
-                    await self._upload_continuously(spec)
-                self._clear_problem()
+                if state.spec is not None:
+                    await self._upload_continuously(state.spec, state)
+                state.clear_problem()
             except NotOwner:
                 # `ownership` reports that. A problem can only be that of a read, and lasts until reads are retried.
-                self.scanned_spec, self.problem = None, self.problem if super().is_suspended else ""
+                state.is_scanned = False
+                if time.monotonic() >= state.retry_at:
+                    state.clear_problem()
                 await asyncio.sleep(2 * SEGMENT_POLL_SECONDS)
                 continue
             except ChecksumRequired:
-                self.use_checksums(spec)
+                self.use_checksums(state.spec)
                 continue
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
-                self._record_error(error)
-            self.scanned_spec = None  # the bucket may be emptied or replaced while it is being fixed
+                self._record_error(state, error)
+            state.is_scanned = False  # the bucket may be emptied or replaced while it is being fixed
             pause = min(MAX_POLL_SECONDS, RETRY_SECONDS, 2 * SEGMENT_POLL_SECONDS)
-            for _ in range(round(RETRY_SECONDS / pause) if self.problem else 1):
+            for _ in range(round(RETRY_SECONDS / pause) if state.problem else 1):
                 await asyncio.sleep(pause)
-                if self._key_digest(self.spec()) != key_digest:
+                if self.state is not state or self._key_digest(state.spec) != key_digest:
                     break
+
+    async def _wait_for_credentials(self) -> None:
+        while self.awaits_credentials:
+            # The wait must not count toward the recovery point, or the status would blame a slow bucket for it.
+            self.state.backlog = Backlog(time.monotonic())
+            await asyncio.sleep(min(MAX_POLL_SECONDS, SEGMENT_POLL_SECONDS))
 
     def _key_digest(self, spec: ObjectStoreSpec | None) -> str:
         """Return a value that changes with the access key. It is stored, and so is too short to reveal the key."""
@@ -211,7 +220,7 @@ class BucketUploader(BucketReader):
         size = len(encode(bundle.batch)) + sum(events.size_bytes for events in block.segments)
         # A change of members lasts from the block that carries the directory to the first block that it governs.
         is_urgent = block.height <= self.ledger.chain.carried[-1].effective_height
-        self._backlog.add(Arrival(height=block.height, at=time.monotonic(), size=size, is_urgent=is_urgent))
+        self.state.backlog.add(Arrival(height=block.height, at=time.monotonic(), size=size, is_urgent=is_urgent))
 
     @property
     def is_suspended(self) -> bool:
@@ -258,7 +267,7 @@ class BucketUploader(BucketReader):
         failure, newest = "", self.ledger.height
         try:
             async with asyncio.timeout(seconds):
-                await self._upload_remaining(spec)
+                await self._upload_remaining(spec, self.state)
         except (AgentWorldError, TimeoutError) as error:
             failure = str(error) or f"the upload timed out after {seconds:g} s"
         if self.damage:
@@ -272,16 +281,16 @@ class BucketUploader(BucketReader):
                 "the bucket lacks the blocks after %d, up to %d: %s", self.height, newest, failure or self.lag_reason
             )
 
-    async def _upload_remaining(self, spec: ObjectStoreSpec) -> None:
+    async def _upload_remaining(self, spec: ObjectStoreSpec, state: BucketState) -> None:
         await self.ownership.require(spec)
         with self.open_for_writing(spec) as store:
-            index = await self._choose_index(store)
-            if self._has_loss and self._listed[0] == spec:
+            index = await self._choose_index(store, state)
+            if state.has_loss:
                 index.first_missing = self.height + 1
             for delay in index.shutdown_delays(self._turn):
                 await asyncio.sleep(delay)
                 await index.load()
-                while await self._upload_new_blocks(index, spec, at_once=True):
+                while await self._upload_new_blocks(index, state, at_once=True):
                     pass
 
     @contextlib.contextmanager
@@ -301,11 +310,11 @@ class BucketUploader(BucketReader):
         world_id = self.ledger.genesis.world_id
         return open_store(spec, self.secrets, world_id, checksums=checksums, ca_bundle=self.ca_bundle)
 
-    async def _choose_index(self, store: ObjectStore) -> BucketIndex:
+    async def _choose_index(self, store: ObjectStore, state: BucketState) -> BucketIndex:
         kind = SegmentIndex if await uses_segments(self.ledger, store) else BucketIndex
-        return kind(ledger=self.ledger, store=store, settings=self.settings, on_progress=self._clear_problem)
+        return kind(ledger=self.ledger, store=store, settings=self.settings, on_progress=state.clear_problem)
 
-    async def _upload_continuously(self, spec: ObjectStoreSpec) -> None:
+    async def _upload_continuously(self, spec: ObjectStoreSpec, state: BucketState) -> None:
         """Keep uploading to the bucket ``spec``, until the World configures another bucket, key or CA bundle."""
         ca_bundle, key_digest = self.ca_bundle, self._key_digest(spec)
         checked_at = time.monotonic()
@@ -317,24 +326,26 @@ class BucketUploader(BucketReader):
                 if (self.ca_bundle, self._key_digest(spec)) != (ca_bundle, key_digest):
                     return False
                 checked_at = time.monotonic()
-            return self.spec() == spec and self.ownership.is_owner
+            return self.state is state and self.ownership.is_owner
 
         await self.ownership.require(spec)
         self._urgent = (self.ledger.height, time.monotonic())
         with self.open_for_writing(spec) as store:
             # This also reports an unusable bucket if there is nothing to upload yet.
             others = [name for name in await list_worlds(store) if name != self.ledger.genesis_hash]
-            self._other_worlds = (spec, tuple(others[:MAX_OTHER_WORLDS]))
+            state.other_worlds = tuple(others[:MAX_OTHER_WORLDS])
             await self._scanner.check_key(store, key_digest)
             while is_current():
                 if self.ledger.height > 0:
-                    await self._upload_and_scan(await self._choose_index(store), spec, is_current)
+                    await self._upload_and_scan(await self._choose_index(store, state), spec, state, is_current)
                 else:
-                    self._clear_problem()
+                    state.clear_problem()
                     if not await self.ledger.wait_height(1, seconds=MAX_POLL_SECONDS):
                         return
 
-    async def _upload_and_scan(self, index: BucketIndex, spec: ObjectStoreSpec, is_current: Callable[[], bool]) -> None:
+    async def _upload_and_scan(
+        self, index: BucketIndex, spec: ObjectStoreSpec, state: BucketState, is_current: Callable[[], bool]
+    ) -> None:
         """Upload new blocks and run the scans meanwhile, until the settings or the layout change."""
         await index.load()
         await index.upload_documents()  # only later documents are a change of keys
@@ -343,19 +354,19 @@ class BucketUploader(BucketReader):
             while is_current():
                 if self._scanner.collect(index):
                     scanned_height = index.height
-                    self._report_scan(index, spec)
+                    self._report_scan(index, state)
                 if self._scanner.becomes_due(index):
                     await self._prepare_scan(index, scanned_height)
                 if await index.is_superseded():
                     return
-                if await self._upload_new_blocks(index, spec):
+                if await self._upload_new_blocks(index, state):
                     continue
                 # The blocks from before the start are due in a moment, and the bucket is not complete without them.
                 is_starting = index.can_append and index.height < max(1, self._urgent[0])
                 if not is_starting:
                     self._scanner.start_if_due(index, spec)
-                    if self.scanned_spec == spec:
-                        self._clear_problem()
+                    if state.is_scanned:
+                        state.clear_problem()
                 await self._scanner.wait(self._poll_seconds(index))
         finally:
             await self._scanner.stop()
@@ -371,12 +382,16 @@ class BucketUploader(BucketReader):
         if index.height < height:  # the bucket has lost its last blocks
             self._urgent = (self.ledger.height, time.monotonic())
 
-    def _report_scan(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
-        self.scanned_spec = spec
-        self._clear_problem()
-        self._report(index, spec)
+    def _report_scan(self, index: BucketIndex, state: BucketState) -> None:
+        state.is_scanned = True
+        state.clear_problem()
+        _report(index, state)
         if self.height >= self.ledger.height and not (self.pruning_problem or self.damage):
-            self.complete_ms = unix_ms()  # keeps the backup's age low in a world that commits no blocks
+            self._note_complete(state, unix_ms())  # keeps the backup's age low in a world that commits no blocks
+
+    def _note_complete(self, state: BucketState, time_ms: int) -> None:
+        if state is self.state:
+            state.complete_ms = self._age_from_ms = time_ms
 
     def _poll_seconds(self, index: BucketIndex) -> float:
         if index.follows_schedule and index.can_append:
@@ -392,10 +407,10 @@ class BucketUploader(BucketReader):
             return 0.0
         urgent_at = self._urgent[1] if after < self._urgent[0] else math.inf
         seconds = self.recovery_point_ms / 1000
-        due_at = self._backlog.due_at(after + 1, self._turn, recovery_point=seconds, urgent_at=urgent_at)
+        due_at = self.state.backlog.due_at(after + 1, self._turn, recovery_point=seconds, urgent_at=urgent_at)
         return due_at - time.monotonic()
 
-    async def _upload_new_blocks(self, index: BucketIndex, spec: ObjectStoreSpec, *, at_once: bool = False) -> bool:
+    async def _upload_new_blocks(self, index: BucketIndex, state: BucketState, *, at_once: bool = False) -> bool:
         """Upload new documents, and the next blocks if they are due. Return whether more blocks are due."""
 
         def is_due() -> bool:
@@ -403,7 +418,7 @@ class BucketUploader(BucketReader):
 
         if await index.upload_documents():
             self._urgent = (self.ledger.height, time.monotonic())
-        self.has_keys = index.has_keys
+        state.key_backup = self.settings.content.sealed.name if index.has_keys else ""
         if not index.can_append:
             await index.load()  # other nodes may have closed the gap below our first block
         height, newest = index.height, self.ledger.height
@@ -425,16 +440,17 @@ class BucketUploader(BucketReader):
             if index.has_rival:
                 streak = min(streak, 1)  # look first next time, or two settled writers would both store every block
             self._turn = _draw_turn(streak=streak)
-        self._report(index, spec)
+        _report(index, state)
         if index.height > height and not (is_due() or self.lag_reason or self.pruning_problem or self.damage):
-            self.complete_ms = unix_ms() - round(self.lag_seconds * 1000)
+            self._note_complete(state, unix_ms() - round(self.lag_seconds * 1000))
         return is_due()
 
-    def _report(self, index: BucketIndex, spec: ObjectStoreSpec) -> None:
-        self._uploaded = index.height
-        self._listed = (spec, index.first_missing - 1 if index.first_missing else max(index.tip, index.height))
-        self._has_gap, self._has_loss = not index.can_append, bool(index.first_missing)
-        self._backlog.confirm(index.height)
+
+def _report(index: BucketIndex, state: BucketState) -> None:
+    state.uploaded_height = index.height
+    state.listed_height = index.first_missing - 1 if index.first_missing else max(index.tip, index.height)
+    state.has_gap, state.has_loss = not index.can_append, bool(index.first_missing)
+    state.backlog.confirm(index.height)
 
 
 def _draw_turn(*, streak: int) -> Turn:

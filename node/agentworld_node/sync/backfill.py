@@ -60,6 +60,7 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
+from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import decode_receipts, result_refs
@@ -107,8 +108,6 @@ class HistoryFetcher:
     retry_seconds: float = RETRY_SECONDS
 
     def __post_init__(self) -> None:
-        self.damage = ""
-        """A message that names the object in the bucket at which the backfill waits, or an empty string."""
         self._seconds_per_block = 0.0  # since the last failure
         self._batch_size = BLOCKS_PER_REQUEST
         # Whether the last snapshot interval of blocks is on disk, or the backfill can get no further for now.
@@ -130,6 +129,15 @@ class HistoryFetcher:
         if self._has_recent_blocks or self.ledger.first_height == 1:
             return None
         return f"fetching the blocks before height {self.ledger.first_height}"
+
+    @property
+    def _bucket_state(self) -> BucketState:
+        return BucketState(spec=None) if self.bucket is None else self.bucket.state
+
+    @property
+    def damage(self) -> str:
+        """A message that names the object in the bucket at which the backfill waits, or an empty string."""
+        return self._bucket_state.backfill_damage
 
     @property
     def blocks_left(self) -> int:
@@ -424,6 +432,7 @@ class HistoryFetcher:
         backoff = Backoff(initial=self.retry_seconds, maximum=MAX_RETRY_SECONDS)
         retried_height = 0
         while True:
+            bucket_state = self._bucket_state
             try:
                 await self._backfill()
                 break
@@ -437,17 +446,17 @@ class HistoryFetcher:
                         continue
                 if not self.damage:
                     backoff.reset()
-                self._note_failure(error)
+                self._note_failure(error, bucket_state)
             await asyncio.sleep(backoff.delay)
             backoff.increase()
-        self._has_recent_blocks, self.damage = True, ""
+        self._has_recent_blocks, self._bucket_state.backfill_damage = True, ""
 
-    def _note_failure(self, error: AgentWorldError) -> None:
+    def _note_failure(self, error: AgentWorldError, bucket_state: BucketState) -> None:
         self._has_recent_blocks, self._seconds_per_block = True, 0.0
         if not isinstance(error, _BucketDamaged):
             log.info("failed to backfill the blocks before height %d, will retry: %s", self.ledger.first_height, error)
-        elif str(error) != self.damage:
-            self.damage = str(error)
+        elif str(error) != bucket_state.backfill_damage:
+            bucket_state.backfill_damage = str(error)
             log.warning("cannot fetch the blocks before height %d, because %s", self.ledger.first_height, error)
 
     async def _backfill(self) -> None:
@@ -460,7 +469,7 @@ class HistoryFetcher:
                 raise Busy(str(self.ledger.write_problem))
             await self._backfill_batch(target_height)
             if (fetched := start_height - self.ledger.first_height) > 0:
-                self.damage, self._seconds_per_block = "", (clock() - started_at) / fetched
+                self._bucket_state.backfill_damage, self._seconds_per_block = "", (clock() - started_at) / fetched
             if self._has_recent_blocks:
                 # New blocks take priority over old ones. Sleep as long as this round took, so that the backfill uses at
                 # most half of the time.

@@ -66,6 +66,9 @@ async def test_old_damage_is_named_and_its_repair_is_noticed(
     assert name in status.bucket_problem
     assert (status.bucket_needed_blocks, status.bucket_needed_ms, status.bucket_complete) == (2, 0, False)
 
+    use(restored, tmp_path, None)
+    assert not node.history.damage, "it was found in the former bucket"
+    use(restored, tmp_path)
     await store.put_async(path, intact)
     await eventually(lambda: not node.history.blocks_left and not node.history.damage, what="the whole history")
 

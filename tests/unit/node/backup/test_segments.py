@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from obstore.store import MemoryStore
@@ -20,7 +19,6 @@ from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.errors import NotFound, TooLarge
-from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup import index, segment_index, segment_writer, snapshot_upload
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
@@ -200,8 +198,8 @@ async def write_as_settled_writer(node: SegmentIndex, *, is_urgent: bool = False
     uploader._turn = Turn(streak=9, draw=1)
     await node.upload_documents()  # a new directory would make all blocks due
     for height in range(node.height + 1, node.ledger.height + 1):
-        uploader._backlog.add(Arrival(height=height, at=time.monotonic(), is_urgent=is_urgent))
-    assert not await uploader._upload_new_blocks(node, Mock(ObjectStoreSpec))
+        uploader.state.backlog.add(Arrival(height=height, at=time.monotonic(), is_urgent=is_urgent))
+    assert not await uploader._upload_new_blocks(node, uploader.state)
     return uploader._turn
 
 

@@ -314,7 +314,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
     for item in obstore.list(store).collect():
         store.delete(item["path"])  # synchronously, or the node would take the remaining objects for the new bucket's
-    await eventually(lambda: copy.height == 0 and copy._has_gap and copy.lag_reason, what="the gap is reported")
+    await eventually(lambda: copy.height == 0 and copy.state.has_gap and copy.lag_reason, what="the gap is reported")
     assert copy.lag_reason == text_snapshot
     assert not copy.is_complete
     await eventually(lambda: copy.has_keys, what="new keys in the bucket, all the same")
@@ -326,7 +326,7 @@ async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
     use(filling, tmp_path, None)
-    await eventually(lambda: filling.node.bucket.scanned_spec is None, what="it leaves the bucket alone")
+    await eventually(lambda: not filling.node.bucket.state.is_scanned, what="it leaves the bucket alone")
     await grow(alone, "v0", 10)
     last = filling.node.ledger.block_hash(10)
     use(filling, tmp_path)
