@@ -188,10 +188,16 @@ simulate-nodes: setup ## Simulated worlds of whole nodes on all cores: SEEDS=100
 	@$(BIN)/python -m tests.simulation.nodes $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) \
 	  $(if $(FROM),--from $(FROM)) $(if $(BUG),--bug $(BUG)) $(ARGS)
 
+.PHONY: simulate-control
+simulate-control: setup ## Random edits of a World on all cores: SEEDS=500 FROM=0; or one: SEED=7 TRACE=1 SHRINK=1
+	@$(BIN)/python -m tests.simulation.control $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) \
+	  $(if $(FROM),--from $(FROM)) $(if $(TRACE),--trace $(TRACE)) $(if $(SHRINK),--shrink) $(if $(BUG),--bug $(BUG)) $(ARGS)
+
 .PHONY: mutations
-mutations: setup ## Inject each known bug into the core and into whole nodes, and report how many seeds detect it
+mutations: setup ## Inject each known bug into the three simulators, and report how many seeds detect it
 	@$(BIN)/python -m tests.simulation --mutations
 	@$(BIN)/python -m tests.simulation.nodes --mutations
+	@$(BIN)/python -m tests.simulation.control --mutations
 
 .PHONY: integration
 integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback

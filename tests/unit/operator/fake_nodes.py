@@ -49,7 +49,7 @@ IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 read_key = functools.cache(Ed25519Signer.from_pem)
 
 
-@functools.cache
+@functools.lru_cache(maxsize=1024)
 def status_json(status: NodeStatus) -> str:
     """Return a status as JSON text. This is cached because a status rarely changes between reconciles."""
     return json.dumps(status.to_json())
@@ -73,6 +73,8 @@ class Node:
     """The policy that the node has loaded, if its pod mounts one."""
     pod_annotations: dict[str, str] = dataclasses.field(default_factory=dict)
     """The annotations of the pod at the time at which the kubelet last refreshed the access file."""
+    settings: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """The content of ``settings.json`` that the node has loaded."""
 
 
 def refusal(code: str, message: str, *, retryable: bool = False, status: int = 409) -> GatewayError:
@@ -191,8 +193,11 @@ class FakeNodes:
     # The node API that the operator calls
 
     async def status(self, address: str) -> dict[str, Any]:
-        node = self._at(address)
-        node_status = NodeStatus(
+        document: dict[str, Any] = json.loads(status_json(self._status(self._at(address))))
+        return document
+
+    def _status(self, node: Node) -> NodeStatus:
+        return NodeStatus(
             node_id=node.node_id,
             peer_id=node.peer_id,
             genesis_hash=content_id(encode(self._genesis())),
@@ -229,7 +234,7 @@ class FakeNodes:
             storage_seconds_left=self.seconds_left,
             bucket_complete=self.bucket_ms > 0,
             bucket_problem=self.bucket_problem,
-            bucket_keys=self.bucket_ms > 0 and self._has_sealed_keys(),
+            bucket_keys=self.bucket_ms > 0 and bool(node.settings.get("sealed")),
             bucket_complete_ms=self.bucket_ms,
             bucket_height=self.bucket_height,
             bucket_needed_blocks=self.bucket_needed_blocks,
@@ -243,9 +248,8 @@ class FakeNodes:
             alerts=self.alerts.get(node.node_id, AlertsState()),
             unrecorded_bans=self.bans,
             access_revision=node.access.revision if node.access else "",
+            settings_revision=node.settings.get("revision", ""),
         )
-        document: dict[str, Any] = json.loads(status_json(node_status))
-        return document
 
     async def signed_status(self, address: str) -> tuple[dict[str, Any], str]:
         node = self._at(address)
@@ -338,11 +342,6 @@ class FakeNodes:
             )
         return {}
 
-    def _has_sealed_keys(self) -> bool:
-        """Return whether the node settings contain an encrypted key backup to upload."""
-        settings = json.loads(self.kube.read("ConfigMap", f"{self.world}-config")["data"]["settings.json"])
-        return bool(settings.get("sealed"))
-
     # Simulation of the kubelet and the nodes
 
     def step(self) -> None:
@@ -370,7 +369,7 @@ class FakeNodes:
         pods = {
             name: obj
             for (kind, _, name), obj in self.kube.objects.items()
-            if kind == "Pod" and obj["metadata"]["labels"][WORLD_LABEL] == self.world
+            if kind == "Pod" and obj["metadata"]["labels"].get(WORLD_LABEL) == self.world
         }
         uids = {name: pod["metadata"]["uid"] for name, pod in pods.items()}
         for name in [name for name, node in self.nodes.items() if node.uid != uids.get(name)]:
@@ -401,6 +400,8 @@ class FakeNodes:
                 self.kube.merge("Pod", name, {"status": {"phase": "Succeeded", "conditions": None}})
                 continue
             if name not in self.nodes:
+                if not self._can_start(pod):
+                    continue
                 self.restarts.append(name)
                 annotations = pod["metadata"].get("annotations") or {}
                 node_id = annotations.get("agentworld.dev/node-id", name)
@@ -411,7 +412,8 @@ class FakeNodes:
                     address=f"{self.network}.{len(self.restarts)}",
                     peer_id=self._identity(pod),
                 )
-            self._load_access(self.nodes[name], pod)
+            if self._refreshes_files(self.nodes[name]):
+                self._load_access(self.nodes[name], pod)
             ready = "True" if self.readiness.get(name, self.nodes[name].synced) else "False"
             status = {
                 "phase": "Running",
@@ -422,6 +424,10 @@ class FakeNodes:
             }
             if pod.get("status") != status:
                 self.kube.merge("Pod", name, {"status": status})
+
+    def _can_start(self, _pod: Object) -> bool:
+        """Return whether the container of a scheduled pod starts in this step."""
+        return True
 
     def _load_access(self, node: Node, pod: Object) -> None:
         """Refresh a node's access file like the kubelet, which does so promptly only after its pod has changed."""
@@ -496,7 +502,10 @@ class FakeNodes:
             config = self.kube.read("ConfigMap", f"{self.world}-genesis")
             self.document = decode(Genesis, base64.b64decode(config["binaryData"]["genesis.cbor"]))
             self.chain = [self.document.directory]
-        for node in self.nodes.values():
+        config = self.kube.objects.get(("ConfigMap", "default", f"{self.world}-config"))
+        settings = json.loads(config["data"]["settings.json"]) if config else None
+        for node in filter(self._refreshes_files, self.nodes.values()):
+            node.settings = node.settings if settings is None else settings
             folder = self.kube.objects.get(("Secret", "default", f"{node.pod}-keys"))
             if folder is None:
                 continue
@@ -506,6 +515,10 @@ class FakeNodes:
             found = [read_key(data[name]).key_id for name in ordered]
             kept = [key_id for key_id in node.available if key_id in self._usable(node) and key_id not in found]
             node.available = [*found, *kept]  # Like ``NodeKeyring.reload``, keep valid keys whose files are gone.
+
+    def _refreshes_files(self, _node: Node) -> bool:
+        """Return whether the kubelet refreshes the mounted files of a node in this step."""
+        return True
 
     def _elect(self) -> None:
         """Give the sequencer Lease to the first member that can sign, unless its holder still can."""

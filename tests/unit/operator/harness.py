@@ -78,17 +78,22 @@ class Harness:
         else:
             self.kube.put(manifest(kind, name, spec, **(metadata or {})))
 
-    async def once(self) -> Outcome:
-        """Run one reconcile, then advance the nodes by one step and the clock by five seconds."""
+    async def reconcile(self) -> bool:
+        """Run one reconcile, and return whether it has finished. An operator that is killed is restarted."""
         self.kube.time = timestamp(self.now_ms)
         self.kube.fetched.clear()
         try:
             self.outcome = await reconcile_world(self.context, "default", self.name)
-        except Conflict:
+        except (Conflict, Killed) as error:
+            if isinstance(error, Killed):
+                self.restart()
             self.outcome = Outcome(requeue_seconds=1)
-        except Killed:
-            self.restart()
-            self.outcome = Outcome(requeue_seconds=1)
+            return False
+        return True
+
+    async def once(self) -> Outcome:
+        """Run one reconcile, then advance the nodes by one step and the clock by five seconds."""
+        await self.reconcile()
         self.nodes.step()
         self.now_ms += 5_000
         return self.outcome

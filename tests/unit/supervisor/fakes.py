@@ -20,6 +20,7 @@ from agentworld_core.membership.directory import check_next_directory, directory
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.node_config import NodeConfig
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.keyring import KeyDir
 from agentworld_supervisor.desired import DesiredState, merge_manifests
 from agentworld_supervisor.fleet import Fleet
@@ -86,15 +87,19 @@ class Chain:
     def current(self) -> Directory:
         return self.directories[-1]
 
-    def advance(self) -> None:
-        """Simulate one block, if a quorum of the members is reachable, is in sync and has valid keys."""
+    def has_quorum(self) -> bool:
+        """Return whether a quorum of the members is reachable, is in sync and has valid keys."""
         able = [
             member.weight
             for member in self.current.members
             if member.member_id not in {*self.behind, *self.silent}
             and any(key.key_id not in self.revoked.get(member.member_id, {}) for key in member.keys)
         ]
-        if sum(able) < quorum_weight(self.current):
+        return sum(able) >= quorum_weight(self.current)
+
+    def advance(self) -> None:
+        """Simulate one block, if there is a quorum."""
+        if not self.has_quorum():
             return
         if self.announced is not None:
             self.directories.append(self.announced)
@@ -175,6 +180,7 @@ class FakePoller(StatusPoller):
             node_id=config.node_id,
             peer_id=peer_id_of(self._home.identity(config.node_id).public_key),
             genesis_hash=genesis,
+            rules=MAX_PROTOCOL_VERSION,
             head=Head(height=10 * chain.current.epoch),
             sync_state=IN_SYNC if in_sync else LAGGING,
             directory=Epoch(epoch=chain.current.epoch),

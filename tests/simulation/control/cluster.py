@@ -1,0 +1,335 @@
+"""The operator's real reconciles on the fake API server, with slow nodes."""
+
+from __future__ import annotations
+
+import base64
+import copy
+import dataclasses
+import datetime
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import pytest
+
+from agentworld_client.util.clock import timestamp
+from agentworld_control.agent_keys.assign import KeyAssigner
+from agentworld_control.modules.build import encode_build_output
+from agentworld_core.codec import encode
+from agentworld_core.hashing import content_id
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.resources import parse_manifest
+from agentworld_core.membership.drafts import Draft, read_draft
+from agentworld_core.messages import Directory
+from agentworld_core.planning.immutable_fields import check_change
+from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
+from agentworld_operator.modules import reconcile as modules
+from agentworld_operator.plan.files import read_rekey
+from agentworld_operator.reconcile import bucket, former_worlds, governed
+from agentworld_operator.reconcile.backend import keys_in
+from agentworld_operator.reconcile.ledger_access import connect_to_ledger
+from agentworld_operator.reconcile.limits import reconcile_limits
+from agentworld_operator.reconcile.poll import fingerprint, poll_statuses
+from agentworld_operator.resources.module_records import MODULE_LABEL
+from agentworld_operator.resources.objects import data_of, files_of
+from tests.authority import Authority
+from tests.simulation.control.edits import BACKUP_KEYS, BAD_TAG
+from tests.simulation.control.ledger import Ledger, submit_to_ledgers
+from tests.simulation.control.plane import SimulatedPlane
+from tests.simulation.control.user import NAME, WORLD, Key, Spec, merged
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.operator import buckets
+from tests.unit.operator.fake_kube import FakeKube, Killed, Object
+from tests.unit.operator.harness import Harness
+from tests.unit.operator.slow_nodes import Delays, SlowNodes, prefix_of
+
+_DRAFTS = f"{NAME}-unsigned"
+_RESTORED_HEIGHT = 3
+
+
+class SimulatedCluster(SimulatedPlane):
+    """A cluster with one operator. Like the controller, it reconciles only after a change or at a requested time."""
+
+    def __init__(self, patch: pytest.MonkeyPatch, delays: Delays):
+        self.harness = Harness()
+        self.ledger = Ledger(lambda: self.chain, lambda: self.now_ms)
+        self.own_objects: dict[tuple[str, str], Mapping[str, str]] = {}
+        self._holders: tuple[Ed25519Signer, ...] = ()
+        self.clusters = 0
+        """The number of clusters so far. Each restore starts a new one."""
+        self._key_ids: dict[tuple[int, str], list[str]] = {}
+        self._buckets = buckets.Buckets(patch)
+        self._start_cluster(delays)
+        submit_to_ledgers(patch)
+        for module in (governed, modules):
+            patch.setattr(module, "connect_to_ledger", self._connect)
+        # The operator's NetworkPolicy may block the bucket, so a World must work without these reads.
+        patch.setattr(former_worlds, "describe_other_worlds", _returning(""))
+        patch.setattr(bucket, "_try_own_bucket", _returning(None))
+
+    def _start_cluster(self, delays: Delays) -> None:
+        self.clusters += 1
+        self.kube = self.harness.kube = FakeKube()
+        self.kube.time = timestamp(self.now_ms)
+        self.kube.read_log = self._read_build_log
+        self.nodes = self.harness.nodes = SlowNodes(self.kube, delays)
+        self.nodes.bad_images = [f"node:{BAD_TAG}"]
+        self.restart()
+        for (kind, name), entries in self.own_objects.items():
+            self.store(kind, name, entries)
+
+    def prepare(self) -> None:
+        today = (self.now_ms / 1000 - datetime.datetime.now(datetime.UTC).timestamp()) / 86_400
+        certificate = Authority().issue(from_day=today - 1, to_day=today + 3650)
+        self.store("Secret", "tls", {"tls.crt": certificate.chain, "tls.key": certificate.private_key})
+        self.store("ConfigMap", "company-ca", {"ca.crt": certificate.chain})
+        self.store("Secret", "s3", buckets.SECRETS["s3"])
+        self.store("Secret", "backup-key", {"key.txt": "\n".join(map(str, BACKUP_KEYS))})
+
+    @property
+    def now_ms(self) -> int:
+        return self.harness.now_ms
+
+    @now_ms.setter
+    def now_ms(self, value: int) -> None:
+        self.harness.now_ms = value
+
+    # The user's access
+
+    def resources(self, kind: str) -> dict[str, Object]:
+        return {name: obj for (other, _, name), obj in self.kube.objects.items() if other == kind}
+
+    def apply(self, manifests: Mapping[Key, Spec]) -> list[Key]:
+        return [key for key, spec in manifests.items() if self._write(key, spec)]
+
+    def patch(self, key: Key, fields: Spec) -> bool:
+        return self._write(key, merged(self.kube.read(*key)["spec"], fields))
+
+    def _write(self, key: Key, spec: Spec) -> bool:
+        """Store a spec unless the API server would refuse it. The supervisor's checks equal the rules of the CRDs."""
+        live = self.resources(key[0]).get(key[1])
+        try:
+            new = parse_manifest(manifest(*key, spec))
+        except InvalidManifest:
+            return False
+        if live is None:
+            self.kube.put(manifest(*key, spec))
+            return True
+        removable = [*(live.get("status") or {}).get("unknownKeyIds", [])]
+        if check_change(parse_manifest(live), new, unknown_key_ids=removable):
+            return False
+        self.kube._store((key[0], "default", key[1]), {**copy.deepcopy(live), "spec": copy.deepcopy(spec)})
+        return True
+
+    def delete(self, key: Key) -> bool:
+        self.kube.remove(*key)
+        return True
+
+    def annotate(self, key: Key, name: str, value: str) -> None:
+        self.kube.merge(*key, {"metadata": {"annotations": {name: value}}})
+
+    def store(self, kind: str, name: str, entries: Mapping[str, str]) -> None:
+        self.own_objects[kind, name] = entries
+        if name not in self.resources(kind):
+            self.kube.put(self.build_object(kind, name, entries))
+
+    @staticmethod
+    def build_object(kind: str, name: str, entries: Mapping[str, str]) -> Object:
+        content = {"stringData" if kind == "Secret" else "data": dict(entries)}
+        return {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "namespace": "default"}, **content}
+
+    def drafts(self) -> list[Draft]:
+        files = data_of(self.resources("ConfigMap").get(_DRAFTS, {}), "binaryData")
+        return [read_draft(data, file=name) for name, data in sorted(files.items())]
+
+    def replace_draft(self, name: str, draft: Draft | None) -> None:
+        self.kube.merge(
+            "ConfigMap", _DRAFTS, {"binaryData": {name: draft and base64.b64encode(draft.encode()).decode()}}
+        )
+
+    def approve_proposals(self, signers: Collection[Ed25519Signer]) -> None:
+        """Let the holders of offline keys take part in the next round of proposals."""
+        self._holders, self._due_ms = tuple(signers), self.now_ms
+
+    def is_retained(self) -> bool:
+        """Return whether the operator has seen the World's deletion policy, and has adopted its objects."""
+        world = self.kube.read(*WORLD)
+        return self.has_seen(world) and "genesisHash" in world["status"]
+
+    # Machines
+
+    def restart(self) -> None:
+        self.harness.restart()
+        self._assigner = KeyAssigner()
+        self._seen_version, self._due_ms = -1, 0
+
+    def upgrade(self) -> None:
+        self.harness.image = "node:9" if self.harness.image == "node:1" else "node:1"
+        self.restart()
+
+    def kill_at_write(self, number: int, *, before: bool) -> None:
+        self.kube.kill_at, self.kube.kill_before = len(self.kube.writes) + number, before
+
+    def delete_pod(self, name: str) -> None:
+        if name in self.resources("Pod"):
+            self.kube.remove("Pod", name)
+
+    def set_away(self, names: Collection[str]) -> None:
+        self.away = self.nodes.unschedulable = set(names)
+        for name in names:
+            self.delete_pod(name)
+
+    def heal(self) -> None:
+        super().heal()
+        self.kube.kill_at = None
+
+    def can_restore(self) -> bool:
+        """Return whether the status promises a complete backup, and no change is under way."""
+        storage = self.kube.read(*WORLD).get("status", {}).get("storage", {})
+        is_running = self.is_done() and self.condition(WORLD, "Reconciling")["reason"] == "AsExpected"
+        return is_running and bool(storage.get("bucketComplete")) and not storage.get("bucketProblem")
+
+    def lose_cluster(self) -> None:
+        """Write the backup to the bucket in its real format, and continue with an empty cluster."""
+        old, spec = self.nodes, self.kube.read(*WORLD)["spec"]
+        genesis, name = encode(old.document), spec["storage"]["objectStore"].get("prefix", "")
+        self._buckets.stores.pop(name, None)
+        store, genesis_hash, rows = self._buckets.at(name), content_id(genesis), []
+        store.put(f"{genesis_hash[:2]}/{genesis_hash}", genesis)
+        held = {key_id: item for obj in self.resources("Secret").values() for key_id, item in keys_in(obj).items()}
+        for height in range(1, _RESTORED_HEIGHT + 1):
+            documents = [encode(item) for item in buckets.build_block(old.chain[-1], held, height=height)]
+            for data in documents:
+                store.put(f"{content_id(data)[:2]}/{content_id(data)}", data)
+            rows.append(f"{content_id(documents[0])} {content_id(documents[1])}\n")
+        store.put(f"{genesis_hash}/blocks/000000000001", "".join(rows).encode())
+        for directory in old.chain[1:]:
+            store.put(f"{genesis_hash}/directories/{directory.epoch:06d}", encode(directory))
+        for statement in (item for volume in old.volumes.values() for item in volume.revoked.values()):
+            store.put(f"{genesis_hash}/revocations/{statement.key_id}", encode(statement))
+        for file, data in old.backups[prefix_of(spec)].sealed.items():
+            store.put(f"{genesis_hash}/keys/{file}.age", base64.b64decode(data))
+        self.away = ()
+        self._start_cluster(old.delays)
+        self.nodes.document, self.nodes.chain, self.nodes.height = old.document, old.chain, _RESTORED_HEIGHT
+        self.nodes.backups = {prefix: dataclasses.replace(item, height=0) for prefix, item in old.backups.items()}
+
+    async def wait_for_genesis(self) -> None:
+        for _ in range(10):
+            if f"{NAME}-genesis" not in self.resources("ConfigMap"):
+                await self.step()
+
+    # One step
+
+    async def step(self) -> bool:
+        self.steps += 1
+        self.kube.time, version = timestamp(self.now_ms), self.kube.version
+        if await self._is_reconcile_due():
+            await self._reconcile()
+        self._activate_rekey()
+        self.nodes.step()
+        self._run_other_controllers()
+        self.now_ms += 5_000
+        return self.kube.version != version or self.nodes.is_busy or self.harness.outcome.requeue_seconds == 1
+
+    async def _is_reconcile_due(self) -> bool:
+        outcome = self.harness.outcome
+        if self.kube.version != self._seen_version or self.now_ms >= self._due_ms or outcome.is_waiting:
+            return True
+        return fingerprint(await poll_statuses(self.harness.context, outcome.pods)) != outcome.fingerprint
+
+    async def _reconcile(self) -> None:
+        self._seen_version, context = self.kube.version, self.harness.context
+        self.could_commit_when_polled = self.can_commit()
+        is_complete = await self.harness.reconcile()
+        if self.harness.context is not context:
+            self.restart()
+            return
+        delay = self.harness.outcome.requeue_seconds
+        self._due_ms = self.now_ms + int(1000 * (delay or 10**9))
+        if is_complete:
+            try:
+                await self._reconcile_ledger()
+            except Killed:
+                self.restart()
+            else:
+                self.on_reconcile()
+
+    async def _reconcile_ledger(self) -> None:
+        context, outcome, height = self.harness.context, self.harness.outcome, self.ledger.height
+        access = outcome.ledger
+        if access is not None and self.can_commit():
+            access, self._holders = dataclasses.replace(access, signers=(*access.signers, *self._holders)), ()
+        options = {"world_name": NAME, "access": access}
+        await modules.reconcile_modules(context, "default", **options)
+        if self.resources("AgentKey") or self.ledger.height:
+            await reconcile_agent_keys(context, "default", assigner=self._assigner, **options)
+        limits = dict(context.limits)
+        if outcome.has_limits:
+            await reconcile_limits(context, "default", **options)
+        self.nodes.commit(self.ledger.height - height)
+        if limits != context.limits:
+            self._due_ms = self.now_ms
+
+    async def _connect(self, context: Any, access: Any) -> Ledger | None:
+        return self.ledger if await connect_to_ledger(context, access) and self.can_commit() else None
+
+    async def _read_build_log(self, _namespace: str, pod: str, **_options: Any) -> bytes:
+        snapshot = self.kube.read("ConfigMap", pod)
+        built = self.ledger.build(snapshot["metadata"]["labels"][MODULE_LABEL], files_of(snapshot)["rules.py"])
+        return encode_build_output(built).encode()
+
+    def _activate_rekey(self) -> None:
+        """Let the nodes of a restored world start with the directory that installs their new keys."""
+        rekey = read_rekey(self.resources("ConfigMap").get(f"{NAME}-rekey"))
+        if rekey and self.nodes.nodes and not rekey[1].lacks() and rekey[1].document.epoch > len(self.chain):
+            self.nodes.chain.append(rekey[1].document)
+            self.nodes.height += 1
+
+    def _run_other_controllers(self) -> None:
+        """Finish the build pods, and give addresses to the load balancers."""
+        for name, pod in self.resources("Pod").items():
+            if MODULE_LABEL in pod["metadata"]["labels"]:
+                self.kube.merge("Pod", name, {"status": {"phase": "Succeeded"}})
+        for name, service in self.resources("Service").items():
+            if service["spec"].get("type") == "LoadBalancer":
+                self.kube.merge("Service", name, {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}}})
+
+    # The view of the oracles
+
+    @property
+    def chain(self) -> Sequence[Directory]:
+        return self.nodes.chain
+
+    def successors(self) -> list[Directory]:
+        return [item for item in (self.nodes.waiting, self.nodes.pending) if item is not None]
+
+    def private_key_ids(self) -> set[str]:
+        secrets = [obj for obj in self.resources("Secret").values() if obj["metadata"].get("labels")]
+        return {key_id for obj in secrets for key_id in self._key_ids_in(obj)}
+
+    def _key_ids_in(self, secret: Object) -> list[str]:
+        version = self.clusters, secret["metadata"]["resourceVersion"]
+        if version not in self._key_ids:
+            self._key_ids[version] = list(keys_in(secret))
+        return self._key_ids[version]
+
+    def revoked_by_node(self) -> dict[str, Collection[str]]:
+        return {name: node.revoked for name, node in self.nodes.nodes.items()}
+
+    def is_done(self) -> bool:
+        return all(self.condition(WORLD, kind).get("status") == "False" for kind in ("Reconciling", "Stalled"))
+
+    def has_seen(self, resource: Spec | None) -> bool:
+        observed = ((resource or {}).get("status") or {}).get("observedGeneration")
+        return resource is not None and observed == resource["metadata"]["generation"]
+
+    def can_commit(self) -> bool:
+        return self.nodes._can_commit()
+
+
+def _returning(result: Any) -> Any:
+    async def function(*_arguments: Any, **_options: Any) -> Any:
+        return result
+
+    return function

@@ -1,0 +1,154 @@
+"""Run the steps of one seed on the operator or the supervisor, and shrink a sequence that fails."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+import os
+import random
+import secrets
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from agentworld_core.hashing import content_id
+from agentworld_core.signing import Ed25519Signer
+from tests.simulation.command import Outcome, PlantedBug
+from tests.simulation.control.cluster import SimulatedCluster
+from tests.simulation.control.cluster_oracles import ClusterOracles
+from tests.simulation.control.edits import MACHINE, SIMULATED_CLUSTER, Step, draw_steps, run_step
+from tests.simulation.control.machine import SimulatedMachine
+from tests.simulation.control.oracles import Oracles, require
+from tests.simulation.control.plane import SimulatedPlane
+from tests.simulation.control.remedies import complaints, follow_remedy
+from tests.simulation.control.user import WORLD, User
+from tests.simulation.kernel import Violation
+from tests.unit.operator.slow_nodes import Delays
+
+MAX_REMEDIES = 25
+_DAY_MS = 86_400_000
+_MEMORY = "/dev/shm" if os.path.isdir("/dev/shm") else None
+
+
+@dataclass(frozen=True)
+class Bug(PlantedBug):
+    """A fault of an earlier release, which ``patch`` brings back."""
+
+    patch: Callable[[pytest.MonkeyPatch], None]
+
+
+def plane_of(seed: int) -> str:
+    return MACHINE if seed % 5 == 4 else SIMULATED_CLUSTER
+
+
+def steps_of(seed: int) -> list[Step]:
+    return draw_steps(random.Random(f"{seed}/steps"), plane_of(seed))
+
+
+def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, steps: Sequence[Step] | None = None) -> Outcome:
+    """Run the steps of a seed, or other steps in the world of that seed. ``trace`` adds the statuses to the history."""
+    rng = random.Random(f"{seed}/world")
+    with ExitStack() as stack:
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        stack.callback(logging.disable, logging.root.manager.disable)
+        logging.disable(logging.CRITICAL)
+        patch.setattr(secrets, "token_bytes", random.Random(f"{seed}/keys").randbytes)
+        patch.setattr(Ed25519Signer, "from_pem", staticmethod(functools.cache(Ed25519Signer.from_pem)))
+        if bug is not None:
+            bug.patch(patch)
+        if plane_of(seed) == MACHINE:
+            plane = SimulatedMachine(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY)), "aurora"))
+        else:
+            plane = SimulatedCluster(patch, Delays(*(rng.choice([0, 1, 1, 3]) for _ in range(5))))
+        patch.setattr(time, "time_ns", lambda: plane.now_ms * 1_000_000)
+        run = _Run(plane, seed, trace=trace)
+        violation = asyncio.run(run.play(rng.choice([1, 3, 4, 4, 4, 5]), steps_of(seed) if steps is None else steps))
+    lines = [*run.user.notes, *(f"  {' '.join(key)}: {text}" for key, text in complaints(plane) if violation)]
+    return Outcome(
+        seed=seed,
+        invariant=violation and violation.invariant,
+        violation=violation and str(violation),
+        events=plane.steps,
+        digest=content_id(repr((plane.steps, list(plane.chain))).encode())[:16],
+        reached=run.oracles.reached,
+        lines=tuple(lines),
+    )
+
+
+class _Run:
+    def __init__(self, plane: SimulatedPlane, seed: int, *, trace: int):
+        self.plane, self.user, self._trace = plane, User(plane, seed), trace
+        self.oracles = (ClusterOracles if isinstance(plane, SimulatedCluster) else Oracles)(plane, self.user)
+        plane.on_reconcile = self._check
+
+    def _check(self) -> None:
+        if self._trace:
+            texts = [text[: 400 * self._trace] for key, text in complaints(self.plane) if key == WORLD]
+            self.user.notes.append(f"    step {self.plane.steps}, epoch {len(self.plane.chain)}: {texts[:1]}")
+        self.oracles.check()
+
+    async def play(self, replicas: int, steps: Sequence[Step]) -> Violation | None:
+        try:
+            self.plane.prepare()
+            self.user.commit({WORLD: {"validators": {"replicas": replicas}}})
+            await self.plane.settle()
+            for step in steps:
+                self.user.notes += [f"wait {step[1]} steps"] if step[0] == "wait" else []
+                self.user.notes += ["wait until nothing changes"] if step[0] == "settle" else []
+                await run_step(self.user, step)
+                self.oracles.reached[f"edit {step[0]}"] += 1
+            await self._converge()
+            await self._stay_quiet()
+        except Violation as violation:
+            return violation
+        except Exception as error:  # noqa: BLE001 - the controller would report ReconcileFailed
+            places = [f"{Path(item.filename).name}:{item.lineno}" for item in traceback.extract_tb(error.__traceback__)]
+            return Violation("ERROR", f"{error!r} at {' < '.join(reversed(places[-4:]))}")
+        return None
+
+    async def _converge(self) -> None:
+        """End the faults of machines, but no edit. Then follow the remedies until no status complains."""
+        self.user.notes.append("the edits stop")
+        self.plane.heal()
+        for _ in range(MAX_REMEDIES):
+            await self.plane.settle()
+            # The overlap of a rotation ends, and a wait passes its deadline.
+            if not any(complaints(self.plane)) or not (phrase := follow_remedy(self.user)):
+                self.plane.skip(2 * _DAY_MS - self.plane.now_ms % _DAY_MS + _DAY_MS // 2)
+                await self.plane.settle()
+                phrase = follow_remedy(self.user)
+            if phrase is None:
+                break
+            self.oracles.reached["remedy followed"] += 1
+        remaining = [f"{' '.join(key)}: {text}" for key, text in complaints(self.plane)]
+        require(not remaining, "CONVERGES", f"no remedy helps: {remaining[:1]}")
+        self.oracles.check_at_rest()
+
+    async def _stay_quiet(self) -> None:
+        if isinstance(self.oracles, ClusterOracles):
+            await self.oracles.check_objects()
+            await self.oracles.check_quiet()
+
+
+def shrink(seed: int, bug: Bug | None = None) -> tuple[list[Step], Outcome]:
+    """Return the fewest steps found that violate the same oracle as the seed's, and their outcome."""
+    steps, best = steps_of(seed), simulate(seed, bug)
+    size = len(steps) // 2 if best.violation else 0
+    while size:
+        start = 0
+        while start < len(steps):
+            fewer = steps[:start] + steps[start + size :]
+            outcome = simulate(seed, bug, steps=fewer)
+            if outcome.invariant == best.invariant:
+                steps, best = fewer, outcome
+            else:
+                start += size
+        size //= 2
+    return steps, best
