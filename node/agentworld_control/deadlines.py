@@ -100,6 +100,8 @@ def check_deadlines(
     message = f"no progress for {STALLED_MS // 60_000} minutes: {'; '.join(dict.fromkeys(overdue))}"
     if causes := [*_describe_nodes(observed), *_describe_rotations(observed)]:
         message += f". Waiting for {listing(causes)}"
+    if suspended := _find_awaited_suspended(observed):
+        message += f". Set spec.suspend to false for {listing(suspended)}"
     return Deadlines(waits=tuple(rows), overdue=(true(reasons.DEGRADED, reasons.PROGRESS_DEADLINE_EXCEEDED, message),))
 
 
@@ -178,6 +180,14 @@ def _describe_nodes(observed: ObservedWorld) -> Iterator[str]:
             reason = re.sub(r"^\d+ blocks behind", "still fetching blocks", status.sync_reason)
             reason = reason.partition("; receiving about ")[0]
             yield f"{name}: {reason or 'not in sync'}"
+
+
+def _find_awaited_suspended(observed: ObservedWorld) -> list[str]:
+    """Return the suspended validators that have yet to join, or to take a step of a key rotation."""
+    plan = observed.membership.plan
+    steps = [plan.members, *(rotation.step for rotation in plan.rotations.values())] if plan else []
+    awaited = [name for step in steps if isinstance(step, Wait) and not is_idle(step) for name in step.missing]
+    return [node.name for node in observed.validators if observed.is_suspended(node) and node.node_id in awaited]
 
 
 def _describe_rotations(observed: ObservedWorld) -> Iterator[str]:

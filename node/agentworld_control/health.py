@@ -49,6 +49,7 @@ _OPTIONAL_HEALTHY_STATUS = {
 _WARNING_REASONS = (
     reasons.ROLLOUT_PENDING,
     reasons.PROPOSAL_OPEN,
+    reasons.DRAFT_OUTDATED,
     reasons.SIGNATURES_MISSING,
     reasons.SHARED_NODE,
     reasons.SHARED_ZONE,
@@ -96,6 +97,7 @@ _ESCALATED_REASONS = (
     reasons.REVOCATION_REFUSED,
     reasons.KEY_REFUSED,
     reasons.DIRECTORY_REFUSED,
+    reasons.DRAFT_OUTDATED,
     reasons.SIGNATURES_MISSING,
 )
 """The reasons of other conditions that also make a world Degraded because the user has to act, most urgent first."""
@@ -107,6 +109,7 @@ _DEGRADED_ORDER = (
     reasons.CHANGE_REFUSED,
     reasons.REVOCATION_REFUSED,
     reasons.DIRECTORY_REFUSED,
+    reasons.DRAFT_OUTDATED,
     reasons.SIGNATURES_MISSING,
     reasons.UNKNOWN_WRITER,
     reasons.LEASE_EDITED,

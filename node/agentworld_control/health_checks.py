@@ -388,18 +388,39 @@ def _no_quorum_reason(observed: ObservedWorld, previous_reason: str) -> str:
 
 
 def _describe_losses(observed: ObservedWorld) -> str:
-    """Return the part of a stalled world's message that says what to restore, or that nothing is lost.
+    """Return the part of a stalled world's message that says what to bring back, or that nothing is lost.
 
     A stall itself loses no data. But if the keys of the missing validators are lost, it lasts until they are restored.
     """
-    names = [
-        node.name
-        for node in observed.validators
-        if node.key in observed.membership.lost and not observed.can_vote(node)
-    ]
-    if names:
-        return f"Restore the lost keys of {listing(names)}, as described under {reasons.INVALID_KEY}"
-    return "The nodes lack the newest blocks" if _describe_lost_blocks(observed) else "No data is lost"
+    directory, planned = observed.directory, {node.node_id: node for node in observed.validators}
+    members = [item for item in directory.members if item.member_id not in observed.available] if directory else []
+    nodes = [planned[member.member_id] for member in members if member.member_id in planned]
+    removed = [item for item in members if item.member_id not in (*planned, *observed.membership.elsewhere)]
+    with_key = [item.member_id for item in removed if any(key.key_id in observed.kept_key_ids for key in item.keys)]
+    deleted = [item.member_id for item in removed if item.member_id not in with_key]
+    lost = [node for node in nodes if node.key in observed.membership.lost]
+    sentences = []
+    if lost:
+        names = listing([node.name for node in lost])
+        sentences.append(f"Restore the lost keys of {names}, as described under {reasons.INVALID_KEY}")
+    if deleted:
+        sentences.append(f"The validators {listing(deleted)} were removed with their keys, but are still members")
+    keyless = [*deleted, *(node.node_id for node in lost)]
+    if directory and keyless and not is_quorum(directory, {item.member_id for item in directory.members} - {*keyless}):
+        sentences.append(
+            "Without these keys, only a restore with new keys can resume the world. See 'Replace lost validator keys'"
+            " in docs/operations/disaster-recovery.md"
+        )
+    if with_key:
+        sentences.append(
+            f"Add {listing(with_key)} to the manifests again, because they were removed before they had left the"
+            " membership directory"
+        )
+    if suspended := [node.name for node in nodes if observed.is_suspended(node)]:
+        sentences.append(f"Set spec.suspend to false for {listing(suspended)}")
+    if not keyless:
+        sentences.append("The nodes lack the newest blocks" if _describe_lost_blocks(observed) else "No data is lost")
+    return ". ".join(sentences)
 
 
 def _is_being_restored(observed: ObservedWorld, before: StoredConditions) -> bool:
@@ -466,8 +487,7 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     """
     kind = reasons.PROGRESSING
     pending = observed.membership.pending
-    if observed.unsigned:
-        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, observed.unsigned))
+    yield from _check_drafts(observed, kind, observed.unsigned)
     if pending is not None:
         yield true(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
     if observed.refusal is not None and observed.refusal.reason == OLDER_NODES:
@@ -546,9 +566,7 @@ def check_directory(observed: ObservedWorld) -> Iterator[Condition]:
             else "the next membership directory cannot be signed"
         )
         yield false(kind, reasons.DIRECTORY_REFUSED, f"{problem}: {refused.error}")
-    waiting = [draft for draft in observed.unsigned if draft.document == pending]
-    if waiting:
-        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, waiting))
+    yield from _check_drafts(observed, kind, [draft for draft in observed.unsigned if draft.document == pending])
     if pending is not None:
         yield false(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
     behind = observed.behind_directory()
@@ -685,6 +703,20 @@ def _describe_pending_directory(pending: Directory) -> str:
         f"the next membership directory (epoch {pending.epoch}: {pending.reason}) is signed, and becomes active in a"
         " few blocks"
     )
+
+
+def _check_drafts(observed: ObservedWorld, kind: str, drafts: Sequence[Draft]) -> Iterator[Condition]:
+    """Yield a finding that asks for the deletion of an outdated draft, and one that asks to sign the others."""
+    pending, unwanted = observed.membership.pending, observed.membership.unwanted_changes
+    outdated = [draft for draft in drafts if unwanted and draft.document == pending]
+    for draft in outdated:
+        message = (
+            f"{draft.title} no longer matches the manifests, because it {listing(unwanted)}. Do not sign it. Delete"
+            f" it, and a new one is prepared if a change is left: {observed.how_to_discard(draft)}"
+        )
+        yield false(kind, reasons.DRAFT_OUTDATED, message)
+    if others := [draft for draft in drafts if draft not in outdated]:
+        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, others))
 
 
 def _describe_drafts(observed: ObservedWorld, drafts: Sequence[Draft]) -> str:

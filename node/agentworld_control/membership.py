@@ -46,8 +46,10 @@ from agentworld_core.membership.directory import (
     DirectoryChanges,
     check_next_directory,
     check_threshold,
+    directory_hash,
     find_member,
     find_revoked,
+    is_quorum,
     is_shared,
     revoked_key,
     trusted_key_ids,
@@ -69,6 +71,7 @@ from agentworld_core.planning.membership import (
     plan_membership,
     remote_member_ids,
 )
+from agentworld_core.planning.outdated_drafts import find_unwanted_changes
 from agentworld_core.planning.revocations import (
     FORCE_REVOKE,
     MAX_REVOCATIONS_PER_RECONCILE,
@@ -114,6 +117,12 @@ class Observation:
     """The entries of ``spec.revoked`` that matched no key when nodes last responded, if the backend stored them."""
     archived_key_ids: Collection[str] = ()
     """Likewise, the entries that were archived."""
+
+    generated_identities: Collection[str] = ()
+    """The validators whose stored network identity the backend has generated, and would generate again."""
+
+    log_prefix: str = ""
+    """The start of each log line, for a backend that runs several worlds."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -168,6 +177,18 @@ class MembershipResult:
     archived_key_ids: tuple[str, ...] = ()
     """The entries of ``spec.revoked`` that may be removed: they are in the ledger, and too old to be stored."""
 
+    has_unknown_successor: bool = False
+    """Whether the nodes may hold a next directory other than ``pending``, such as one that key holders submitted."""
+
+    has_quorum: bool = False
+    """Whether a quorum is in sync. Without one, a directory can wait in the nodes' memory, where no status shows it."""
+
+    unwanted_changes: tuple[str, ...] = ()
+    """The changes in ``pending`` that the manifests no longer ask for, while it still lacks signatures."""
+
+    delivered: frozenset[tuple[str, str]] = frozenset()
+    """The (node name, key ID) pairs of the revocations that nodes have accepted in this reconcile."""
+
     @property
     def revoked_count(self) -> int:
         """The number of all revoked keys."""
@@ -199,6 +220,36 @@ class MembershipResult:
         """Return whether ``directory`` lists the node. The result is False while no node answers."""
         return self.directory is not None and find_member(self.directory, node.node_id) is not None
 
+    @property
+    def _known_directories(self) -> list[Directory]:
+        """The active directory, and the known ones that can still become active."""
+        candidates = [self.directory, self.pending, *(draft.document for draft in self.unsigned)]
+        return [item for item in candidates if isinstance(item, Directory)]
+
+    def needs_node(self, node_id: str, *, is_running: bool) -> bool:
+        """Return whether a validator that the manifests have removed must run, because it is or may become a member.
+
+        Taking back an edit does not take back the directory that it has caused. While the nodes may hold an unknown
+        directory, a validator is neither stopped nor started.
+        """
+        if self.in_force is None or (self.has_unknown_successor and is_running):
+            return True
+        return any(find_member(directory, node_id) is not None for directory in self._known_directories)
+
+    @property
+    def allows_deletions(self) -> bool:
+        """Whether all directories that can become active are known, so that the keys which none lists can go."""
+        return self.in_force is not None and self.has_quorum and not self.has_unknown_successor
+
+    @property
+    def needed_key_ids(self) -> set[str]:
+        """The IDs of the keys that the active directory or a known pending one trusts."""
+        return set().union(*map(trusted_key_ids, self._known_directories))
+
+    def has_never_joined(self, node_id: str) -> bool:
+        """Return whether a validator has never been a member, so that its data has no vote and no block of its own."""
+        return self.allows_deletions and node_id not in self.history.member_ids
+
     def can_vote(self, node: NodePlan, status: NodeStatus | None) -> bool:
         """Return whether a node is a member and reports in ``status`` that it is in sync and has a valid key."""
         return status is not None and status.in_sync and status.voting and self.is_member(node)
@@ -219,17 +270,27 @@ async def reconcile_membership(
     return await _MembershipReconciler(home, seen).run(before or MembershipResult(), acting=acting)
 
 
+class _PrefixedLog(logging.LoggerAdapter[logging.Logger]):
+    def process(self, msg: Any, kwargs: Any) -> tuple[str, Any]:
+        return f"{(self.extra or {})['prefix']}{msg}", kwargs
+
+
 class _MembershipReconciler:
-    """A single membership reconcile. ``run`` performs the steps that the module docstring lists."""
+    """A single membership reconcile. ``run`` performs the steps that the module docstring lists.
+
+    A change is logged after it has been stored, because the operator may start a reconcile again at its first write.
+    """
 
     def __init__(self, backend: Backend, observation: Observation):
         self._backend = backend
         self._observation = observation
+        self._log = _PrefixedLog(log, {"prefix": observation.log_prefix})
         self._topology = observation.topology
         self._keys = {key.name: key for key in keys_in_use(observation.topology)}
         self._validators = [node for node in observation.topology.nodes if node.kind == "validator"]
         self._history = MembershipHistory()
         self._remote_members: list[str] = []
+        self._delivered: list[tuple[str, str]] = []
         self._reports = {
             name: NodeReport(
                 epoch=status.directory.epoch,
@@ -318,6 +379,10 @@ class _MembershipReconciler:
         used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
         complete = [draft.document for draft in external_drafts if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
+        # The nodes may activate this directory even if it trusts a key that is revoked by now.
+        stored_next = (
+            signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
+        )
         result = replace(
             result,
             statements=statements,
@@ -328,6 +393,8 @@ class _MembershipReconciler:
                 own_key_ids={*self._key_ids(), *used_ids},
                 omitted=self._history.omitted,
                 present=self._present_members(current),
+                pending=stored_next,
+                is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
             ),
             refused_directory=before.refused_directory if self._observation.now_ms < before.refused_until_ms else None,
             refused_until_ms=before.refused_until_ms,
@@ -342,19 +409,29 @@ class _MembershipReconciler:
             result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
         if result.pending is None:
             result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
-        plan = plan_membership(self._plan_inputs(current, result))
-        result = replace(result, plan=plan)
+        inputs = self._plan_inputs(current, result)
+        plan = plan_membership(inputs)
+        result = replace(result, plan=plan, has_quorum=is_quorum(current, self._present_members(current)))
+        if result.pending is not None and collector.binds and collector.waiting(result.pending, result.statements):
+            unwanted = find_unwanted_changes(inputs, result.pending, peer_ids=self._observation.peer_ids)
+            result = replace(result, unwanted_changes=tuple(unwanted))
         # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
-        if not acting:
-            return result
-        result = await self._apply_plan(current, result, plan, collector)
-        own_file_names = [draft.file_name for draft in result.unsigned]
-        waiting = (
-            *result.unsigned,
-            *(draft for draft in external_drafts if draft.lacks() and draft.file_name not in own_file_names),
-        )
-        await collector.keep(waiting, result.statements)
-        return replace(result, unsigned=waiting)
+        if acting:
+            result = await self._apply_plan(current, result, plan, collector)
+            own_file_names = [draft.file_name for draft in result.unsigned]
+            others = [draft for draft in external_drafts if draft.lacks() and draft.file_name not in own_file_names]
+            result = replace(result, unsigned=(*result.unsigned, *others))
+            await collector.keep(result.unsigned, result.statements)
+        has_unknown_successor = self._has_unknown_successor(current, result.pending, refusal=result.refused_directory)
+        return replace(result, has_unknown_successor=has_unknown_successor)
+
+    def _has_unknown_successor(self, current: Directory, pending: Directory | None, *, refusal: Refusal | None) -> bool:
+        """Return whether the nodes have scheduled a directory other than ``pending``, or have refused ours for one."""
+        if refusal is not None and refusal.error.reason == FORKED:
+            return True
+        scheduled = [status.pending for status in self._observation.statuses.values() if status.pending is not None]
+        known_hashes = () if pending is None else ("", directory_hash(pending))
+        return any(item.epoch > current.epoch and item.hash not in known_hashes for item in scheduled)
 
     def _is_obsolete(self, draft: Draft) -> bool:
         """Return whether a draft revokes or trusts a key that only earlier directories list as revoked."""
@@ -398,7 +475,7 @@ class _MembershipReconciler:
                     check_next_directory(current, following, omitted=self._history.omitted)
                     current, self._history = following, self._history.then(current, following)
             except AgentWorldError as error:
-                log.warning("failed to fetch valid membership directories from node %s: %s", name, error)
+                self._log.warning("failed to fetch valid membership directories from node %s: %s", name, error)
             else:
                 held = {*self._key_ids(), *self._observation.peer_ids.values(), *self._observation.kept_key_ids}
                 self._remote_members = remote_member_ids(self._topology, genesis.directory, current, held)
@@ -506,13 +583,16 @@ class _MembershipReconciler:
         """Return the network identity (peer ID) to list in the directory for each validator, by name.
 
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
-        startup, and if the directory changed before the restart, its peers would drop all its messages.
+        startup, and if the directory changed before the restart, its peers would drop all its messages. A
+        generated identity that has been replaced is never listed again, because it may have leaked.
         """
         peer_ids = dict(self._observation.peer_ids)
         for node in self._validators:
             member = find_member(current, node.node_id) if current is not None else None
             report = self._reports.get(node.name)
-            if member is not None and (report is None or report.peer_id != peer_ids.get(node.name, "")):
+            stored = peer_ids.get(node.name, "")
+            is_replaced = stored in self._history.replaced and node.name in self._observation.generated_identities
+            if member is not None and (report is None or report.peer_id != stored or is_replaced):
                 peer_ids[node.name] = member.peer_id
         return peer_ids
 
@@ -593,7 +673,7 @@ class _MembershipReconciler:
                 signatures = {entry.key_id: entry for entry in statement.signatures}
                 valid = valid_signatures(signatures.values(), public_keys, signed_bytes(statement))
                 if len(valid) < current.governance_threshold:
-                    log.warning(
+                    self._log.warning(
                         "ignoring the revocation of key %s: it does not have enough valid governance signatures", key_id
                     )
                     continue
@@ -617,7 +697,7 @@ class _MembershipReconciler:
             try:
                 received = (await self._backend.client(name).revocations()).statements
             except AgentWorldError as error:
-                log.warning("failed to fetch revocations from node %s: %s", name, error)
+                self._log.warning("failed to fetch revocations from node %s: %s", name, error)
                 continue
             for statement in received:
                 if is_known(statement.key_id):
@@ -627,7 +707,7 @@ class _MembershipReconciler:
                     check_revocation(statement, current, revoked_key_ids=known, forced=True)
                 except AgentWorldError as error:
                     log_format = "ignoring an invalid revocation of key %s reported by node %s: %s"
-                    log.warning(log_format, statement.key_id, name, error)
+                    self._log.warning(log_format, statement.key_id, name, error)
                 else:
                     verified[statement.key_id] = statement
         return verified
@@ -667,8 +747,10 @@ class _MembershipReconciler:
                 drafts.append(draft)
                 continue
             statements[key_id] = statement
-            log.warning("revoked key %s of %s: %s", key_id, request.key, request.entry.reason)
         await self._store(current, replace(signed, revocations=statements))
+        for request in result.revocations.sign:
+            if request.entry.key_id in statements:
+                self._log.warning("revoked key %s of %s: %s", request.entry.key_id, request.key, request.entry.reason)
         # A node does not report all omitted revocations, so we cannot tell whether it lacks one. Its peers can.
         reported = {key_id: item for key_id, item in statements.items() if key_id not in self._history.omitted}
         refusals = await self._publish_revocations(current, reported)
@@ -680,6 +762,7 @@ class _MembershipReconciler:
             statements=statements,
             wrong_keys=tuple(key_errors),
             refused_revocations=refusals,
+            delivered=frozenset(self._delivered),
             moved=has_signed or has_more_to_send,
             unsigned=tuple(drafts),
         )
@@ -708,12 +791,12 @@ class _MembershipReconciler:
                 :MAX_REVOCATIONS_PER_RECONCILE
             ]
         ]
-        refusals = await asyncio.gather(
-            *(
-                _await_refusal(name, self._backend.client(name).publish_revocation(item, force=item.key_id in forced))
-                for name, item in missing
-            )
-        )
+
+        async def deliver(name: str, statement: Revocation) -> None:
+            await self._backend.client(name).publish_revocation(statement, force=statement.key_id in forced)
+            self._delivered.append((name, statement.key_id))
+
+        refusals = await asyncio.gather(*(_await_refusal(name, deliver(name, item)) for name, item in missing))
         outcomes = zip(missing, refusals, strict=True)
         return tuple((statement.key_id, refusal) for (_, statement), refusal in outcomes if refusal is not None)
 
@@ -741,6 +824,8 @@ class _MembershipReconciler:
             },
             revoked=self._revoked_keys(current, result.statements),
             omitted=self._history.omitted,
+            revoking=[request.entry.key_id for request in result.revocations.sign],
+            replaced=self._history.replaced,
             replace_first=result.revocations.replace_first,
             lost=result.lost,
             remote_members=self._remote_members,
@@ -767,23 +852,26 @@ class _MembershipReconciler:
             due.append(
                 next_rotation_ms(self._keys[name].spec, self._backend.ring(name), now_ms=self._observation.now_ms)
             )
+        has_new_key = False
         for name, generation in plan.keys_to_create:
-            log.info("creating generation %d of key %s", generation, name)
             try:
                 await self._check_unused(name)
                 await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
                 key_errors.append((name, error))
-        for name, key_id in plan.keys_to_activate:
-            log.info("MembershipKey %s now signs with key %s", name, key_id)
+            else:
+                has_new_key = True
+                self._log.info("created generation %d of key %s", generation, name)
         result = replace(
             result,
             wrong_keys=tuple(key_errors),
-            moved=bool(result.moved or plan.keys_to_create or plan.keys_to_activate),
+            moved=bool(result.moved or has_new_key or plan.keys_to_activate),
             due_ms=tuple(until for until in due if until is not None),
         )
         result = await self._publish_directory(current, result, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
+        for name, key_id in plan.keys_to_activate:
+            self._log.info("MembershipKey %s now signs with key %s", name, key_id)
         awaiting_revocation = {key_id for key_id in self._requested_key_ids() if not result.is_revoked(key_id)}
         for name in plan.rotations:
             # This is safe now, because the keys have just been removed from the key directories.
@@ -826,17 +914,11 @@ class _MembershipReconciler:
                 )
             except AgentWorldError as error:
                 log_format = "failed to sign epoch %d of the membership directory of %s: %s"
-                log.warning(log_format, current.epoch + 1, current.world_id, error)
+                self._log.warning(log_format, current.epoch + 1, current.world_id, error)
                 result = replace(result, refused_directory=Refusal(error=error))
             else:
                 if not collector.binds and (draft := collector.waiting(proposed, result.statements)):
                     return replace(result, unsigned=(*result.unsigned, draft))
-                log.info(
-                    "proposing epoch %d of the membership directory of %s: %s",
-                    proposed.epoch,
-                    proposed.world_id,
-                    proposed.reason,
-                )
                 result = replace(result, pending=proposed, moved=True)
         signed = SignedDocuments(revocations=result.statements, directory=result.pending)
         await self._store(current, signed)
@@ -845,6 +927,9 @@ class _MembershipReconciler:
         if self._backend.signed().directory != result.pending:
             # The directory could not be stored. If a node received it, we could later sign a second one for its epoch.
             return unchanged_result
+        if unchanged_result.pending is None:
+            log_format = "proposing epoch %d of the membership directory of %s: %s"
+            self._log.info(log_format, result.pending.epoch, current.world_id, result.pending.reason)
         draft = collector.waiting(result.pending, result.statements)
         if draft is not None:
             return replace(result, unsigned=(*result.unsigned, draft))
@@ -876,7 +961,9 @@ class _MembershipReconciler:
         refusals = [refusal for refusal in outcomes if refusal is not None]
         if not refusals or len(refusals) < len(self._reports):
             return None
-        log.warning("the nodes rejected epoch %d of the membership directory: %s", pending.epoch, refusals[0].error)
+        self._log.warning(
+            "the nodes rejected epoch %d of the membership directory: %s", pending.epoch, refusals[0].error
+        )
         return refusals[0]
 
     async def _write_key_directories(self, active: Mapping[str, str], rotations: Iterable[Rotation]) -> dict[str, str]:

@@ -21,7 +21,18 @@ from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RefusedChange
 from agentworld_core.messages import Directory
-from agentworld_core.planning.topology import NodePlan, tolerated_faults
+from agentworld_core.planning.topology import NodePlan, is_same_backup, settings_revision, tolerated_faults
+
+_NO_BACKUP = {name: value for name, value in vars(NodeStatus()).items() if name.startswith("bucket_")}
+
+
+def about_backup_of(status: NodeStatus, revision: str) -> NodeStatus:
+    """Return a node's status without its statements about the bucket, if its settings have another backup."""
+    if not status.settings_revision or is_same_backup(status.settings_revision, revision):
+        return status
+    # The blocks that a restored node still needs are in the bucket of the restore, which the spec does not change.
+    needed = {"bucket_needed_blocks": status.bucket_needed_blocks, "bucket_needed_ms": status.bucket_needed_ms}
+    return dataclasses.replace(status, **_NO_BACKUP | needed)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,6 +70,9 @@ class ObservedWorld(Observation):
     """The rounded startup progress of each node that is loading its data directory, by node name."""
     outdated: tuple[str, ...] = ()
     """The names of the pods and Deployments that run an outdated template."""
+
+    lacked_before: Mapping[str, Collection[str]] = dataclasses.field(default_factory=dict)
+    """The previous result of ``lacking`` for each revocation that was known then, by key ID."""
 
     def can_vote(self, node: NodePlan) -> bool:
         """Return whether a validator is an active member, is in sync, and has a valid signing key."""
@@ -154,6 +168,10 @@ class ObservedWorld(Observation):
         """Return the command with which the holder of a governance key signs a draft."""
         return f"agentworld governance sign {draft.file_name} --key KEY"
 
+    def how_to_discard(self, draft: Draft) -> str:
+        """Return the command that deletes a draft."""
+        return f"rm {draft.file_name}"
+
     def how_to_restore(self) -> str:
         """Return the instructions for restoring the world when all nodes have lost blocks."""
         return "restore the data directory of a validator from a backup"
@@ -190,8 +208,22 @@ class ObservedWorld(Observation):
     @property
     def storage(self) -> StorageSummary:
         """A summary of the nodes that store the world's complete history, and of the state of its bucket backup."""
-        members = {node.name: self.statuses.get(node.name) for node in self.topology.staying}
+        members = {node.name: self.backup_reports.get(node.name) for node in self.topology.staying}
         return storage_of(members, self.topology.storage_node_names, has_own_keys=self.topology.has_own_keys)
+
+    @functools.cached_property
+    def _settings_revision(self) -> str:
+        return settings_revision(self.topology.world.spec)
+
+    @functools.cached_property
+    def backup_reports(self) -> Mapping[str, NodeStatus]:
+        """The statuses of the nodes, without any statement about a bucket or key backup that the spec has replaced."""
+        return {name: about_backup_of(status, self._settings_revision) for name, status in self.statuses.items()}
+
+    def behind_settings(self) -> list[str]:
+        """Return the names of the nodes that run with earlier settings. Nodes before 0.6.0 report no revision."""
+        revisions = {name: status.settings_revision for name, status in self.statuses.items()}
+        return [name for name in self.listeners if revisions.get(name, "") not in ("", self._settings_revision)]
 
     @property
     def validators(self) -> list[NodePlan]:
@@ -217,9 +249,24 @@ class ObservedWorld(Observation):
         """The revoked key IDs that each node reports, by node name. Cached as sets, because there may be thousands."""
         return {name: self.membership.confirmed_by(status) for name, status in self.statuses.items()}
 
+    def lacking(self, key_id: str) -> list[str]:
+        """Return the names of the nodes that have yet to confirm the revocation of a key, including stopped ones.
+
+        Silence is not a denial, so a confirmation lasts until the node is in sync without the revocation and does not
+        accept it either. A node that is added later fetches all revocations before it takes part.
+        """
+        names = [*(node.name for node in self.topology.staying), *self.followers]
+        unreported = [name for name in names if key_id not in self._confirmed.get(name, ())]
+        if key_id not in self.lacked_before:
+            return unreported
+        denying = [name for name, status in self.statuses.items() if status.in_sync]
+        denying = [name for name in denying if (name, key_id) not in self.membership.delivered]
+        return [name for name in unreported if name in self.lacked_before[key_id] or name in denying]
+
     def unconfirmed(self, key_id: str) -> list[str]:
         """Return the names of the nodes that should be running and have not confirmed the revocation of a key."""
-        return [name for name in self.listeners if key_id not in self._confirmed.get(name, ())]
+        listeners = self.listeners
+        return [name for name in self.lacking(key_id) if name in listeners]
 
     def behind_directory(self) -> list[str]:
         """Return the names of the nodes that should be running and do not use the latest directory yet.

@@ -30,7 +30,7 @@ async def run_on_ledger(
     node = next((node for node in world.nodes if node.phase == "Voting"), None)
     if node is None or world.phase != "Running":
         return waiting_for_quorum(declared.world)
-    signers = governance_signers(world_dir, declared.topology())
+    signers = governance_signers(world_dir, world_dir.with_former_governance(declared.topology()))
     endpoint = find_endpoint(world_dir.folder, node.node_id, client_port=urlsplit(node.url).port or 0)
     try:
         async with GatewayClient(endpoint.url, credentials=endpoint.credentials) as client:

@@ -21,7 +21,7 @@ from typing import Any
 
 from agentworld_client.clock_skew import ClockSkew
 from agentworld_client.startup import round_progress
-from agentworld_client.status import NodeStatus, height_to_have, reached_height
+from agentworld_client.status import NodeStatus, have_all, height_to_have, reached_height
 from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessPlan, Revisions
@@ -41,11 +41,10 @@ from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import AgentKey, World, WorldModule
-from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule
 from agentworld_core.planning.rollout import wait_for_other_parties
-from agentworld_core.planning.topology import NodePlan, Topology
+from agentworld_core.planning.topology import NodePlan, Topology, is_surplus
 from agentworld_supervisor.access_store import AccessStore
 from agentworld_supervisor.backend import LocalBackend
 from agentworld_supervisor.desired import DesiredState
@@ -74,6 +73,9 @@ class ObservedLocalWorld(ObservedWorld):
     def how_to_sign(self, draft: Draft) -> str:
         file = shlex.quote(str(self.folder / UNSIGNED_DIR / draft.file_name))
         return f"agentworld governance sign {file}{'' if draft.is_shared else ' --key KEY'}"
+
+    def how_to_discard(self, draft: Draft) -> str:
+        return f"rm {shlex.quote(str(self.folder / UNSIGNED_DIR / draft.file_name))}"
 
     def describe_own_skew(self, skew: ClockSkew) -> str:
         return skew.describe("this machine's clock")
@@ -122,6 +124,7 @@ class WorldReconciler:
         self._reached_height = world_dir.reached()
         self._height_saved_at_ms = 0
         self._last_backup_error = ""
+        self._lacking = world_dir.lacking_nodes()
 
     def initialize(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
         """Create the world's missing network identities, keys, node configurations and genesis, and return the genesis.
@@ -161,7 +164,7 @@ class WorldReconciler:
         # 1. Write the access policy first, so that no slow or failing step delays the revocation of a token. Then plan
         # the nodes, and create their missing keys and network identities.
         access_plan = self.update_access()
-        topology = self.declared.topology(self._fleet.validators)
+        topology = self._world_dir.with_former_governance(self.declared.topology(self._fleet.validators))
         spec = topology.world.spec
         self._ensure_keys_and_identities(topology)
 
@@ -180,6 +183,7 @@ class WorldReconciler:
         missing_secrets = tuple(self._world_dir.missing_secrets(spec.revocation.delivery.secrets))
         reached = self._update_reached_height(topology.world, observation.statuses.values(), membership.directory)
         observed = self._assemble(observation, membership, missing_secrets=missing_secrets, reached=reached)
+        self._record_confirmations(observed)
         faults = self._foreign_node_faults()
         if any(_has_history(status, up_to=reached) for status in observation.statuses.values()):
             self._world_dir.forget_restore_source()
@@ -260,6 +264,7 @@ class WorldReconciler:
             peer_ids=observation.peer_ids,
             members_known_at=observation.members_known_at,
             membership=membership,
+            lacked_before=self._lacking,
             unsigned=membership.unsigned,
             comparer=comparer.node_id if comparer else "",
             double_votes=[(item.validator_id, item.key_id) for status in statuses.values() for item in status.evidence],
@@ -278,6 +283,12 @@ class WorldReconciler:
             missing_secrets=missing_secrets,
             dead_letters={name: (status.alerts.dead, status.alerts.pending) for name, status in statuses.items()},
         )
+
+    def _record_confirmations(self, observed: ObservedLocalWorld) -> None:
+        lacking = {key_id: observed.lacking(key_id) for key_id in observed.membership.statements}
+        if lacking != self._lacking:
+            self._world_dir.save_lacking_nodes(lacking)
+            self._lacking = lacking
 
     def _foreign_node_faults(self) -> tuple[Fault, ...]:
         """Return a fault for each polled node that reports the genesis of another world."""
@@ -397,20 +408,25 @@ class WorldReconciler:
         topology = observed.topology
         staying = [node for node in topology.nodes if not has_left(node, observed)]
         left = [node for node in topology.nodes if node not in staying]
-        to_delete = [node.node_id for node in left if node.name not in [item.name for item in self.declared.validators]]
+        kept = [item.name for item in self.declared.validators if not is_surplus(topology.world, item)]
+        surplus = [node.node_id for node in left if node.name not in kept and observed.membership.allows_deletions]
         planned = [node.node_id for node in topology.nodes]
         # A validator stays in the topology until it has left the membership directory. A gateway or observer drops out
         # as soon as the number of replicas is lowered.
-        to_delete += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
+        to_delete = surplus + [config.node_id for config in self._fleet.configs if config.node_id not in planned]
+        others = [observed.statuses[node.name] for node in staying if node.name in observed.statuses]
+        has_all_blocks = have_all(observed.directory, others)
         for node_id in to_delete:
-            await self._fleet.remove(node_id, delete_data=topology.world.spec.deletion_policy == "Delete")
+            is_unused = node_id in surplus and observed.membership.has_never_joined(node_id) and has_all_blocks
+            await self._fleet.remove(node_id, delete_data=is_unused or topology.world.spec.deletion_policy == "Delete")
         # The directory is stored even while our nodes are behind, because they need the latest addresses of the other
         # parties to catch up.
         if topology.party and observed.directory is not None:
             self._world_dir.save_last_directory(observed.directory)
-        self._fleet.configure(topology, staying, self._world_dir.last_directory())
+        # The key backup comes first, because the revision in the settings says that the nodes have it.
         if topology.world.spec.backup.recipients or self._world_dir.sealed_keys().name:
             self._update_key_backup(topology)
+        self._fleet.configure(topology, staying, self._world_dir.last_directory())
         to_run = [node for node in staying if not observed.is_suspended(node)]
         # A full node is never in sync, and it needs a restart to get a higher spec.storage.maxBlobBytes.
         settled = [item.node_id for item in self._poller.reachable() if item.in_sync or item.storage_state == "full"]
@@ -426,12 +442,6 @@ def _has_history(status: NodeStatus, *, up_to: int) -> bool:
 
 
 def has_left(node: NodePlan, observed: ObservedLocalWorld) -> bool:
-    """Return whether a leaving validator is absent from both the active and the pending membership directory.
-
-    The result is False for a node that is not leaving, and while the active directory is unknown.
-    """
-    current, pending = observed.membership.in_force, observed.membership.pending
-    if not node.leaving or current is None:
-        return False
-    directories = [current] if pending is None else [current, pending]
-    return all(find_member(directory, node.node_id) is None for directory in directories)
+    """Return whether a validator is leaving, and no membership directory that is or may become active needs it."""
+    is_running = node.name in observed.statuses
+    return node.leaving and not observed.membership.needs_node(node.node_id, is_running=is_running)

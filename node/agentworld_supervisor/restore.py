@@ -25,6 +25,7 @@ from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_client.util.own_files import list_own
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
+from agentworld_control.restore.manifests import is_generated
 from agentworld_control.restore.plan import RestorePlan
 from agentworld_control.restore.restore_point import (
     identity_secrets,
@@ -244,5 +245,7 @@ async def build_restore_manifests(
     else:
         await verify_resumably(source, up_to=height, trusted_genesis=trusted_genesis, progress=progress)
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
-    manifests = sorted(declared.manifests(), key=lambda item: item["kind"] == "World")
+    # The operator generates the resources that a user has only edited, and finds their edits in that Secret.
+    manifests = [item for item in declared.manifests() if not is_generated(item)]
+    manifests.sort(key=lambda item: item["kind"] == "World")
     return [handoff.manifest(declared.world.name), *identity_secrets(declared.validators, plan.keys), *manifests]

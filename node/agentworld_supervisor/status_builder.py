@@ -323,7 +323,7 @@ def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations
     plan, pending = observed.membership.plan, observed.membership.pending
     if plan is None or result.acted or pending is not None or not isinstance(plan.members, Done):
         return False
-    if any(name in observed.statuses for name in observed.behind_directory()):
+    if any(name in observed.statuses for name in observed.behind_directory()) or observed.behind_settings():
         return False
     if any(revocation.pending_nodes for revocation in revocations):
         return False

@@ -75,7 +75,7 @@ from agentworld_core.planning.node_config import (
     Renewal,
     SealedKeys,
 )
-from agentworld_core.planning.topology import Topology
+from agentworld_core.planning.topology import Topology, with_former_governance
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor import layout
@@ -415,6 +415,11 @@ class WorldDir:
                     recovered = True
         return recovered
 
+    def with_former_governance(self, topology: Topology) -> Topology:
+        """Add the default governance key to a topology if it is stored, although the World now names other keys."""
+        name = f"{topology.world.name}-governance"
+        return with_former_governance(topology, [name] if self.ring(name).generations else [])
+
     def build_key_backup(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
         """Build a key backup: the manifests, keys and network identities needed to restore the world."""
         return KeyBackup(
@@ -594,6 +599,18 @@ class WorldDir:
         settings = self._settings()
         rekey_height = settings.renewal.height + 1 if settings.renewal.directory else 0
         return max(settings.reached, rekey_height)
+
+    def lacking_nodes(self) -> dict[str, list[str]]:
+        """Return the nodes that had yet to confirm each revocation at the last reconcile, by key ID."""
+
+        def parse(data: bytes) -> dict[str, list[str]]:
+            return {str(key_id): [*map(str, names)] for key_id, names in json.loads(data).items()}
+
+        return self.read(self.folder / "confirmations.json", parse) or {}
+
+    def save_lacking_nodes(self, lacking: Mapping[str, Sequence[str]]) -> None:
+        """Store the nodes that have yet to confirm each revocation, so that a restart reopens none."""
+        self._write_json(self.folder / "confirmations.json", lacking)
 
     def save_reached(self, height: int) -> None:
         """Store a block height that the world is known to have reached."""

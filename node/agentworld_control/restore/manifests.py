@@ -19,7 +19,7 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
-from agentworld_core.planning.topology import Topology, plan_world
+from agentworld_core.planning.topology import IMPLIED_LABEL, Topology, plan_world
 
 _STOP_FIELDS = ("hibernated", "paused", "suspend")
 
@@ -31,7 +31,11 @@ def complete_manifests(
 
     Raise an AgentWorldError if the result is invalid, or describes another world.
     """
-    added, warnings = _select_saved(point.kept.manifests if point.kept else (), declared)
+    # The operator passes the resources that it generates too. They have no edits, so the saved ones take their place.
+    saved = point.kept.manifests if point.kept else ()
+    edited = {(item["kind"], item["metadata"]["name"]) for item in saved if is_generated(item)}
+    declared = [item for item in declared if not (_is_generated(item) and (type(item).__name__, item.name) in edited)]
+    added, warnings = _select_saved(saved, declared)
     # The user's own copy of the keys has no manifests, and so does not show that the world had a key backup.
     is_unsigned = point.kept is None and any(backup.manifests for backup in point.opened)
     if not any(isinstance(item, World) for item in (*declared, *map(parse_manifest, added))):
@@ -50,6 +54,15 @@ def complete_manifests(
     if topology.problems:
         raise topology.problems[0]
     return added, topology, warnings
+
+
+def is_generated(manifest: Mapping[str, Any]) -> bool:
+    """Return whether a saved manifest is that of a generated Validator or MembershipKey, which a user has edited."""
+    return bool((manifest["metadata"].get("labels") or {}).get(IMPLIED_LABEL) == "true")
+
+
+def _is_generated(resource: Resource) -> bool:
+    return resource.metadata.labels.get(IMPLIED_LABEL) == "true"
 
 
 def _select_saved(

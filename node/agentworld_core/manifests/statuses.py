@@ -134,6 +134,7 @@ class Revocation:
     applied_by: Count = None
     #: Nodes that have not confirmed the revocation yet. Suspended and leaving validators are not listed.
     pending_nodes: NodeNames = ()
+    stopped_nodes: NodeNames = ()  #: Validators that are suspended or hibernated, and have not confirmed it yet.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -287,6 +288,7 @@ class Storage:
     #: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks, it is updated
     #: once an hour.
     bucket_time: Time = ""
+    bucket_location: Annotated[str, text(4096)] = ""  #: Endpoint, bucket and prefix that the other fields describe.
     #: Number of old blocks that no running node has fetched yet after a restore. While this is set, keep the bucket
     #: from which the World was restored.
     bucket_needed_blocks: Number = None

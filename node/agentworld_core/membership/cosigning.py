@@ -58,12 +58,16 @@ class MembershipHistory:
     ``owners`` maps each key id that was ever trusted to its party, or to an empty string if several parties have listed
     it. ``seats_since`` is the last epoch that changed the members, their weights, the governance threshold, the fault
     model or the protocol version. ``key_ids`` has all keys that were ever trusted, also in a world without parties.
+    ``member_ids`` has all validators that were ever members. ``replaced`` has the ids of the governance keys that were
+    dropped, and of the keys and network identities that a member gave up while it stayed a member.
     """
 
     owners: Mapping[str, str] = field(default_factory=dict)
     seats_since: int = 0
     key_ids: frozenset[str] = frozenset()
     omitted: OmittedRevocations = NONE_OMITTED
+    member_ids: frozenset[str] = frozenset()
+    replaced: frozenset[str] = frozenset()
 
     def then(self, before: Directory | None, directory: Directory) -> MembershipHistory:
         """Return the history extended by ``directory``. ``before`` is its predecessor, or None if there is none."""
@@ -81,11 +85,28 @@ class MembershipHistory:
             self.seats_since if is_unchanged else directory.epoch,
             self.key_ids if trusted <= self.key_ids else self.key_ids | trusted,
             self.omitted if before is None else self.omitted.after(before, directory),
+            self.member_ids.union(member.member_id for member in directory.members),
+            _with_replaced(self.replaced, before, directory),
         )
 
     def has_used(self, party: str, key_id: str) -> bool:
         """Return whether a key was ever trusted for this party. ``party`` is empty in a world without parties."""
         return key_id in self.key_ids and self.owners.get(key_id, "") == party
+
+
+def _with_replaced(replaced: frozenset[str], before: Directory | None, directory: Directory) -> frozenset[str]:
+    """Add the ids that ``directory`` replaces, and remove the ones that it lists, which the user has brought back."""
+    if before is None:
+        return replaced
+    staying = {member.member_id for member in directory.members}
+    former = {key.key_id for key in before.governance}
+    for member in before.members:
+        if member.member_id in staying:
+            former |= {member.peer_id, *(key.key_id for key in member.keys)}
+    listed = {*trusted_key_ids(directory), *(member.peer_id for member in directory.members)}
+    if former <= listed and listed.isdisjoint(replaced):
+        return replaced  # a world may have thousands of epochs, so the set is copied only if it changes
+    return (replaced | former) - listed
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -150,6 +150,9 @@ class RotationInputs:
     lost: bool = False
     """Whether the control plane holds none of the keys that the nodes trust for this MembershipKey."""
 
+    replaced: Collection[str] = ()
+    """The ids of the keys that earlier directories have replaced, and that must not be trusted again."""
+
 
 @dataclass(frozen=True)
 class Rotation:
@@ -213,7 +216,7 @@ class _RotationPlan:
         plane may still ask for it after being restored from an older backup.
         """
         key, member_id = self.by_generation.get(generation), self.inputs.member_id
-        if key is not None and key.key_id in self.revoked:
+        if key is not None and (key.key_id in self.revoked or key.key_id in self.inputs.replaced):
             return True
         member = None if member_id is None else find_member(self.inputs.current, member_id)
         if member is None:

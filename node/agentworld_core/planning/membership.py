@@ -22,6 +22,7 @@ from agentworld_core.membership.directory import (
     DirectoryChanges,
     directory_hash,
     find_member,
+    is_quorum,
     is_shared,
     next_directory,
     trusted_key_ids,
@@ -57,6 +58,7 @@ from agentworld_core.membership.rotation import (
 from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Member, RevokedKey
 from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.member_changes import WantedMember, explain_missing_quorum, plan_members
+from agentworld_core.planning.revocations import members_with_valid_key
 from agentworld_core.planning.topology import NodePlan, Topology
 
 FORCE_REMOVE = "agentworld.dev/force-remove"
@@ -98,6 +100,12 @@ class MembershipInputs:
     genesis_rules: int = 0
     """The protocol version of the genesis. A directory has one only after an upgrade."""
     omitted: OmittedRevocations = NONE_OMITTED
+    revoking: Collection[str] = ()
+    """The ids of the keys whose revocations wait for signatures, and can take effect at any moment."""
+
+    replaced: Collection[str] = ()
+    """The ids of the keys that earlier directories have replaced."""
+
     now_ms: int
 
 
@@ -128,6 +136,8 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
         key.name: _plan_key_rotation(inputs, key) for key in keys_in_use(inputs.topology) if key.name in inputs.rings
     }
     members = _plan_member_step(inputs, rotations)
+    if isinstance(members, DirectoryChanges) and _needs_revoked_keys(inputs, members):
+        members = Wait("AnotherChangePending")
     compromised_ids = {*inputs.replace_first, *(entry.key_id for entry in inputs.revoked)}
     urgent = [name for name in rotations if inputs.rings[name].active_key_id in compromised_ids]
     # Priority: first the replacement of revoked keys, then member changes, then ordinary rotations.
@@ -155,6 +165,19 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
         rotations=rotations,
         members=members,
     )
+
+
+def _needs_revoked_keys(inputs: MembershipInputs, changes: DirectoryChanges) -> bool:
+    """Return whether the quorum after a change would need a member whose revoked key has yet to be replaced.
+
+    The world could never commit that replacement, so the change must wait for it.
+    """
+    members = inputs.current.members if changes.members is None else tuple(changes.members)
+    fault_model = changes.fault_model or inputs.current.fault_model
+    changed = dataclasses.replace(inputs.current, members=members, fault_model=fault_model)
+    with_key = members_with_valid_key(changed, {*inputs.revoking, *(entry.key_id for entry in inputs.revoked)})
+    present = [name for name in with_key if name in inputs.reports and inputs.reports[name].in_sync]
+    return len(with_key) < len(members) and not is_quorum(changed, present)
 
 
 def _without_omitted(inputs: MembershipInputs, entries: Iterable[RevokedKey]) -> tuple[RevokedKey, ...]:
@@ -187,8 +210,10 @@ def _select_change_as_owner(
         keys, threshold = _next_governance(inputs, publish.governance)
         publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
     elif inputs.pending is None:
+        new_model = DirectoryChanges(fault_model=inputs.topology.world.spec.consensus.fault_model)
+        keep_fault_model = fault_model_blocker is not None or _needs_revoked_keys(inputs, new_model)
         publish = _settings_change(
-            inputs, keep_fault_model=fault_model_blocker is not None, keep_protocol_version=upgrade_blocker is not None
+            inputs, keep_fault_model=keep_fault_model, keep_protocol_version=upgrade_blocker is not None
         )
         publish = publish or _unlisted_revocations(inputs)
     if isinstance(members, Done):
@@ -380,6 +405,8 @@ def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation
     elif is_shared(inputs.current) and not _is_admitted(inputs):
         # No member has this id, so the governance key waits like the key of a validator that has not joined yet.
         member_id = f"party {inputs.topology.party}"
+    # A user who lists a former key holder again names that holder's key on purpose. A generated key is never reused.
+    is_named_by_user = key.spec.purpose == "Governance" and bool(key.spec.public_key or key.spec.secret_ref)
     rotation_inputs = RotationInputs(
         ring=ring,
         member_id=member_id,
@@ -392,6 +419,7 @@ def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation
         now_ms=inputs.now_ms,
         votes=node is None or node.votes,
         lost=key.name in inputs.lost,
+        replaced=() if is_named_by_user else inputs.replaced,
     )
     return plan_rotation(rotation_inputs)
 

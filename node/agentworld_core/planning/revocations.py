@@ -72,6 +72,8 @@ def plan_revocations(
     own_key_ids: Collection[str] = (),
     present: Collection[str] = (),
     omitted: OmittedRevocations = NONE_OMITTED,
+    pending: Directory | None = None,
+    is_next_unknown: bool = False,
 ) -> RevocationPlan:
     """Decide for each pending entry of ``spec.revoked`` whether to sign it now, defer it or refuse it.
 
@@ -80,12 +82,14 @@ def plan_revocations(
 
     Unless it is forced, a revocation that would leave too few usable governance keys is refused. One that would cost
     the quorum is deferred until the key has been replaced, because a world without a quorum could not activate the
-    replacement.
+    replacement. That also holds for the quorum of the ``pending`` directory. If the nodes hold a next directory that is
+    unknown, every revocation of a member's last key is deferred.
     """
     listed = {item.key_id for item in directory.revoked}
     revoked = {*already_revoked, *listed}
     trusted, governance_ids = trusted_key_ids(directory), {key.key_id for key in directory.governance}
     world_key_ids = trusted.union(own_key_ids)
+    directories = [directory] if pending is None else [directory, pending]
     limit = revocation_limit(directory)
     capacity = limit - len(omitted) - len(listed | (revoked & world_key_ids))
     requests = [
@@ -112,7 +116,9 @@ def plan_revocations(
             refused[key_id] = problem
         elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):
             replace_first.append(key_id)  # A party needs its current governance key to sign for the next one.
-        elif not request.forced and key_id in trusted and _breaks_quorum(directory, revoked, key_id, present):
+        elif not request.forced and any(
+            _breaks_quorum(item, revoked, key_id, present, is_uncertain=is_next_unknown) for item in directories
+        ):
             replace_first.append(key_id)
         else:
             sign.append(request)
@@ -140,21 +146,25 @@ def _explain_governance_loss(directory: Directory, key_id: str, revoked: Collect
     return ""
 
 
-def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, present: Collection[str]) -> bool:
+def _breaks_quorum(
+    directory: Directory, revoked: Collection[str], key_id: str, present: Collection[str], *, is_uncertain: bool
+) -> bool:
     """Return whether revoking the key now would leave too few voting members to commit its replacement.
 
     ``present`` holds the ids of the members that can vote now. Returns False if too few members have valid keys for a
     quorum even with this key, because waiting would not help then. In a shared world, every revocation of a member's
     last key is assumed to endanger the quorum.
     """
-    before, after = _members_with_valid_key(directory, revoked), _members_with_valid_key(directory, {*revoked, key_id})
+    if key_id not in trusted_key_ids(directory):
+        return False
+    before, after = members_with_valid_key(directory, revoked), members_with_valid_key(directory, {*revoked, key_id})
     if after == before or explain_missing_quorum(directory, present=before) is not None:
         return False
-    if is_shared(directory):
+    if is_uncertain or is_shared(directory):
         return True  # Other parties may be revoking their keys at the same time, and a revocation cannot be undone.
     return explain_missing_quorum(directory, present=[name for name in after if name in present]) is not None
 
 
-def _members_with_valid_key(directory: Directory, revoked: Collection[str]) -> list[str]:
+def members_with_valid_key(directory: Directory, revoked: Collection[str]) -> list[str]:
     """Return the ids of the members that have at least one key that is not revoked."""
     return [member.member_id for member in directory.members if any(key.key_id not in revoked for key in member.keys)]

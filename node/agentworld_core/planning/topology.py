@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
 from agentworld_core.ids import is_peer_id
-from agentworld_core.manifests.fields import GenesisParameter, changed_fields, marked_fields
+from agentworld_core.manifests.fields import GenesisParameter, as_manifest, changed_fields, marked_fields
 from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorSpec
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Validator, World
 from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
@@ -107,6 +109,9 @@ class Topology:
     input_revisions: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """A digest of each ConfigMap or Secret entry that a pod template refers to. Only the operator sets it."""
 
+    former_keys: tuple[str, ...] = ()
+    """The names in ``keys`` that no resource declares any more. See ``with_former_governance``."""
+
     @property
     def party(self) -> str:
         """The name of this World's party in a shared world, or an empty string if the world is not shared."""
@@ -133,7 +138,7 @@ class Topology:
     @property
     def has_own_keys(self) -> bool:
         """Whether the user supplied every signing key and member identity, and therefore has copies of them."""
-        keys = all(key.spec.secret_ref or key.spec.public_key for key in self.keys)
+        keys = all(key.spec.secret_ref or key.spec.public_key or key.name in self.former_keys for key in self.keys)
         return keys and all(self.validator(node.name).spec.identity.secret_ref for node in self.members)
 
     def followers(self, kind: str) -> tuple[NodePlan, ...]:
@@ -198,6 +203,18 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
     )
 
 
+def with_former_governance(topology: Topology, names: Iterable[str]) -> Topology:
+    """Add the named governance keys, which the control plane still stores, unless the topology has them.
+
+    One edit can name another governance key and drop the former one. The former key must still sign the membership
+    directory that replaces it.
+    """
+    planned = {key.name for key in topology.keys}
+    former = tuple(sorted(set(names) - planned - set(topology.governance_keys)))
+    keys = [_implied_key(topology.world, name, validator="") for name in former]
+    return dataclasses.replace(topology, keys=(*topology.keys, *keys), former_keys=former)
+
+
 def follower_spec(world: World, kind: str) -> FollowerSpec:
     """Return the World's ``spec.gateway`` if ``kind`` is ``gateway``, and its ``spec.observers`` otherwise."""
     return world.spec.gateway if kind == "gateway" else world.spec.observers
@@ -257,12 +274,34 @@ def build_node_settings(topology: Topology) -> NodeSettings:
     """
     spec = topology.world.spec
     suspended = tuple(item.spec.validator_id for item in topology.validators if item.spec.suspend)
-    sections = [name for name in vars(spec) if name in vars(NodeSettings())]
     return NodeSettings(
-        **{name: getattr(spec, name) for name in sections},
+        **{name: getattr(spec, name) for name in _reloaded_sections(spec)},
         suspended=suspended,
         recovery_point_ms=spec.backup.recovery_point_ms,
+        revision=settings_revision(spec),
     )
+
+
+def _reloaded_sections(spec: WorldSpec) -> list[str]:
+    return [name for name in vars(spec) if name in vars(NodeSettings())]
+
+
+def settings_revision(spec: WorldSpec) -> str:
+    """Return the revision that a node reports once it has loaded the settings of this spec.
+
+    The part before the dot changes only with the bucket and the recipients of the backup. The number of gateways is
+    left out, because an autoscaler changes it all the time.
+    """
+    sections = {name: as_manifest(getattr(spec, name)) for name in (*_reloaded_sections(spec), "backup")}
+    for name in ("replicas", "template"):
+        sections["gateway"].pop(name, None)
+    backup = [sections["storage"].get("objectStore"), sections["backup"].get("recipients")]
+    return ".".join(content_id(json.dumps(part, sort_keys=True).encode())[:12] for part in (backup, sections))
+
+
+def is_same_backup(revision: str, other: str) -> bool:
+    """Return whether two results of ``settings_revision`` have the same bucket and the same recipients."""
+    return revision.partition(".")[0] == other.partition(".")[0]
 
 
 def remote_peer_entries(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:

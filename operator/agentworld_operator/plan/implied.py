@@ -1,7 +1,7 @@
 """Build the Validators and MembershipKeys that a World implies, for example through ``spec.validators.replicas``.
 
-The manifests omit the fields that a user may edit (``suspend``, ``drain``, ``revoked``, ``rotation``, and
-``generation`` while it is 1), so that applying them again never reverts such an edit.
+A Validator is applied in every reconcile, so its manifest omits the fields that a user may edit, such as ``suspend``.
+A MembershipKey is applied only when it is missing, with the edits that ``plan.edits`` has kept.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Metadata, Validator
 from agentworld_core.planning.topology import IMPLIED_LABEL
+from agentworld_operator.plan.edits import edited_fields
 from agentworld_operator.resources.objects import Object, metadata
 
 
@@ -23,9 +24,7 @@ def implied_manifest(world: Metadata, resource: Validator | MembershipKey) -> Ob
         validator = resource.name
     else:
         kind, component = "MembershipKey", "membership-key"
-        spec = {"world": world.name, "purpose": resource.spec.purpose}
-        if resource.spec.generation > 1:
-            spec["generation"] = resource.spec.generation
+        spec = {"world": world.name, "purpose": resource.spec.purpose, **edited_fields(resource)}
         validator = resource.spec.validator
         if validator:
             spec["validator"] = validator

@@ -37,11 +37,12 @@ class Sinks:
     """The Secret and the egress rules that a World's validators need for its alert sinks and object stores.
 
     ``secret`` is None if they need no credentials. ``missing`` has a message for each Secret entry that a sink lacks.
-    Missing credentials for an object store are not listed, because the nodes report them.
+    ``bucket_problem`` is the same for the credentials of the World's bucket, for which nodes wait before they complain.
     """
 
     secret: Object | None = None
     missing: tuple[str, ...] = ()
+    bucket_problem: str = ""
     egress: tuple[Rule, ...] = ()
     issuer_egress: tuple[Rule, ...] = ()
     """The rules with which all nodes reach the players' issuers. A key set on another host must have the same port."""
@@ -67,15 +68,17 @@ def plan_sinks(
     bucket that the world was restored from, if that is not its own.
     """
     spec, namespace = world.spec.revocation.delivery, world.metadata.namespace
-    data, missing = {}, []
+    store, data, missing, bucket_problem = world.spec.storage.object_store, {}, [], ""
     for entry in _secret_entries(world, restored):
         secret = referenced.get(("Secret", namespace, entry.name))
         value = ((secret or {}).get("data") or {}).get(entry.key)
+        problem = f"Secret {entry.name} does not exist" if secret is None else f"Secret {entry.name} is incomplete"
         if value:
             data[entry.file_name] = value
         elif entry in spec.secrets:
-            problem = f"Secret {entry.name} does not exist" if secret is None else f"Secret {entry.name} is incomplete"
             missing.append(f"{problem}: an alert sink needs its entry {entry.key}")
+        elif store is not None and entry in store.secrets:
+            bucket_problem = f"{problem}: the bucket needs its entries accessKeyId and secretAccessKey"
     bundle_problems = []
     if bundle_entry := world.spec.trust.entry:
         try:
@@ -88,6 +91,7 @@ def plan_sinks(
     return Sinks(
         secret=secret if data else None,
         missing=tuple(missing),
+        bucket_problem=bucket_problem,
         egress=_egress_rules(_urls(world, restored), namespace, referenced),
         issuer_egress=_egress_rules(world.spec.gateway.issuer_urls, namespace, referenced),
         bundle_problems=tuple(bundle_problems),

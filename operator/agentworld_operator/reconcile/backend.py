@@ -30,6 +30,7 @@ from agentworld_operator.plan import files
 from agentworld_operator.plan.access import read_internal_key
 from agentworld_operator.plan.files import documents_config_map
 from agentworld_operator.plan.keys import (
+    KEY_LABEL,
     ROTATION_PROGRESS,
     SPEC_GENERATION,
     format_progress,
@@ -69,8 +70,8 @@ class KubernetesBackend:
         self._referenced_secrets = {reference.name for reference in references if reference is not None}
         self._is_party = bool(topology.party)
         self._validator_of_key = {key.name: key.spec.validator for key in topology.keys}
-        config = applier.get_owned("ConfigMap", objects.membership_config(self._world.name)) or {}
-        self._active_governance_keys = {str(key): str(value) for key, value in (config.get("data") or {}).items()}
+        recorded = _read_active_governance_keys(applier, self._world.name)
+        self._active_governance_keys = {key: value for key, value in recorded.items() if key in self._validator_of_key}
         self.stored_keys = read_keys(self._validator_of_key, applier.owned("Secret"))
         self.peer_ids: dict[str, str] = {}
         self.identities: dict[str, Ed25519Signer] = {}
@@ -268,7 +269,11 @@ class KubernetesBackend:
                 f"{state}. The other validators know {validator.name} as {lost}, and cannot approve a new identity"
                 " without its vote",
                 field=f"Secret {name}",
-                remedy=f"restore the Secret from a backup, and do not restart pod {validator.name} until then",
+                remedy=(
+                    f"if you have edited spec.identity of Validator {validator.name}, revert that edit or add"
+                    " validators. Otherwise, restore the Secret from a backup. Do not restart pod"
+                    f" {validator.name} until then"
+                ),
             )
         if reference is not None:
             signer = await self._read_referenced_key(reference, f"Validator {validator.name} spec.identity.secretRef")
@@ -356,6 +361,20 @@ class KubernetesBackend:
     def expect_identities(self, peer_ids: Mapping[str, Collection[str]]) -> None:
         """Require one of the given peer ids from each of the named pods, in all later requests to its internal port."""
         self.pods = {name: self.with_credentials(pod, peer_ids.get(name, ())) for name, pod in self.pods.items()}
+
+
+def _read_active_governance_keys(applier: Applier, world: str) -> dict[str, str]:
+    config = applier.get_owned("ConfigMap", objects.membership_config(world)) or {}
+    return {str(key): str(value) for key, value in (config.get("data") or {}).items()}
+
+
+def find_governance_names(context: Context, applier: Applier, world: str) -> set[str]:
+    """Return the names of the stored keys that govern a World, or did so, whether or not their resources exist."""
+    key_ids = set(_read_active_governance_keys(applier, world).values())
+    for result in context.membership.values():  # the ConfigMap may have been deleted, or not have been written yet
+        key_ids.update(key.key_id for item in (result.directory, result.pending) if item for key in item.governance)
+    secrets = [secret for secret in applier.owned("Secret").values() if objects.label(secret, KEY_LABEL)]
+    return {objects.label(secret, KEY_LABEL) for secret in secrets if key_id_in(secret, "key-id") in key_ids}
 
 
 def key_dir_revision(secret: Object | None) -> str:

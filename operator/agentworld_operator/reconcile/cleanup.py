@@ -12,15 +12,14 @@ from collections.abc import Sequence
 
 from agentworld_client.status import CONTINUE_AT
 from agentworld_control import conditions as reasons
-from agentworld_core.membership.directory import find_member
-from agentworld_core.messages import Directory
+from agentworld_control.membership import MembershipResult
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.plan.observation import NodeObservation
-from agentworld_operator.reconcile.backend import key_id_in
+from agentworld_operator.reconcile.backend import key_id_in, keys_in
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.read import resources_of
@@ -75,25 +74,31 @@ def with_forced_removal(scope: WorldScope) -> Topology:
     return dataclasses.replace(topology, world=dataclasses.replace(world, metadata=metadata))
 
 
-async def delete_departed_validators(scope: WorldScope, directory: Directory) -> list[str]:
-    """Delete the pods and Secrets of validators that have left the membership directory. Return the pods' names.
+async def delete_departed_validators(scope: WorldScope, membership: MembershipResult) -> list[str]:
+    """Delete the pods and Secrets of validators that no membership directory needs. Return the pods' names.
 
     Their volumes are deleted only if ``spec.deletionPolicy`` is Delete.
     """
-    # A World that is applied again with fewer replicas has members with neither a Validator nor a pod. Their keys must
-    # stay, because the quorum may need them to vote for the smaller membership.
-    trusted_ids = [key.key_id for member in directory.members for key in member.keys]
-    validator_secrets = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
-    still_members = [
-        label(secret, VALIDATOR_LABEL) for secret in validator_secrets if key_id_in(secret, "active") in trusted_ids
-    ]
-    staying = [*scope.validators, *orphaned_pods(scope), *still_members]
-    departed = []
-    for name in orphaned_pods(scope):
+    orphans, departed = orphaned_pods(scope), []
+    for name in orphans:
         pod = scope.applier.children["Pod"][name]
-        if find_member(directory, annotation(pod, NODE_ID)) is None:
+        if not membership.needs_node(annotation(pod, NODE_ID), is_running=True):
             await scope.applier.delete(pod)
             departed.append(name)
+            if annotation(pod, NODE_ID) in membership.history.member_ids:
+                await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
+    if not membership.allows_deletions:
+        return departed
+    # A World that is applied again with fewer replicas has members with neither a Validator nor a pod. Their keys must
+    # stay, because the quorum may need them to vote for the smaller membership.
+    needed_ids = membership.needed_key_ids
+    validator_secrets = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
+    staying = [*scope.validators, *orphans]
+    for secret in validator_secrets:
+        if label(secret, VALIDATOR_LABEL) not in staying and not needed_ids.isdisjoint(
+            [key_id_in(secret, "active"), *keys_in(secret)]
+        ):
+            staying.append(label(secret, VALIDATOR_LABEL))
     kinds = ["Secret"]
     if scope.world.spec.deletion_policy == "Delete":
         kinds.append("PersistentVolumeClaim")
@@ -102,8 +107,6 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
             validator = label(obj, VALIDATOR_LABEL)
             if validator and validator not in staying:
                 await scope.applier.delete(obj)
-    for name in departed:
-        await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
     return departed
 
 
@@ -125,7 +128,9 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
     leaving = [name for name, node in scope.validators.items() if node.leaving]
     staying_ids = [node.node_id for node in scope.topology.members]
     staying_ids += nodes.membership.elsewhere
-    have_left = directory is not None and all(member.member_id in staying_ids for member in directory.members)
+    directories = [item for item in (directory, nodes.membership.pending) if item is not None]
+    listed_ids = {member.member_id for item in directories for member in item.members}
+    have_left = directory is not None and listed_ids.issubset(staying_ids)
     if have_left and (leaving or departed):
         raw_validators = scope.snapshot.raw_validators
         for raw in (raw_world, *(raw_validators[name] for name in leaving if name in raw_validators)):
@@ -140,24 +145,24 @@ async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, dep
             await applier.remove_annotation(scope.snapshot.raw_keys[key.name], FORCE_REVOKE)
 
 
-async def delete_unused_resources(scope: WorldScope, directory: Directory | None) -> None:
+async def delete_unused_resources(scope: WorldScope, nodes: NodeObservation) -> None:
     """Delete the implied Validators and MembershipKeys of validators that have left, and the Secrets of unused keys.
 
-    Nothing is deleted while ``directory``, the active membership directory, is unknown. The finalizer of older
-    operators is removed in any case.
+    Nothing is deleted while an unknown membership directory could need it. The finalizer of older operators is removed
+    in any case.
     """
-    context, world, topology, pods = scope.context, scope.world, scope.topology, scope.applier.owned("Pod")
+    context, world, topology, membership = scope.context, scope.world, scope.topology, nodes.membership
     for name, raw in scope.snapshot.raw_validators.items():
         node = scope.validators.get(name)
         if node is None:
             continue
         await _drop_finalizer(context, raw)
-        may_be_member = directory is None or find_member(directory, node.node_id) is not None
-        if may_be_member or name in pods or not node.leaving or is_deleting(raw):
+        if not membership.allows_deletions or is_deleting(raw) or not is_surplus(world, topology.validator(name)):
             continue
-        if label(raw, IMPLIED_LABEL) == "true" and is_surplus(world, topology.validator(name)):
+        if not membership.needs_node(node.node_id, is_running=False) and name not in scope.applier.owned("Pod"):
+            await _delete_unused_volume(scope, nodes, raw)
             await _delete(context, raw)
-    if directory is None:
+    if not membership.allows_deletions:
         return
     # Delete the implied MembershipKeys of deleted validators, and the Secrets of deleted keys that are not trusted.
     validators = [validator.name for validator in topology.validators]
@@ -166,13 +171,26 @@ async def delete_unused_resources(scope: WorldScope, directory: Directory | None
         owner = str((raw.get("spec") or {}).get("validator", ""))
         if is_implied and owner and owner not in validators and not is_deleting(raw):
             await _delete(context, raw)
-    trusted_ids = [entry.key_id for may_be_member in directory.members for entry in may_be_member.keys]
-    trusted_ids += [entry.key_id for entry in directory.governance]
-    existing = [key.name for key in topology.keys]
+    existing = [key.name for key in topology.keys if key.name not in topology.former_keys]
+    # A MembershipKey that takes the place of another one has a copy of the key that signs.
+    copied_ids = {signer.key_id for name in existing for signer in scope.backend.signers(name).values()}
+    needed_ids = membership.needed_key_ids - copied_ids
     for secret in scope.applier.owned("Secret").values():
         key = label(secret, KEY_LABEL)
-        if key and key not in existing and key_id_in(secret, "key-id") not in trusted_ids:
+        if key and key not in existing and key_id_in(secret, "key-id") not in needed_ids:
             await scope.applier.delete(secret)
+
+
+async def _delete_unused_volume(scope: WorldScope, nodes: NodeObservation, validator: Object) -> None:
+    """Delete the volume that was created for a replica which never joined, as after a typo in the replica count."""
+    name = name_of(validator)
+    if not nodes.membership.has_never_joined(name) or not nodes.can_continue_with([*nodes.statuses.values()]):
+        return
+    for claim in scope.applier.owned("PersistentVolumeClaim").values():
+        # An older claim comes from an earlier Validator of this name, which may have stored blocks without voting.
+        is_older = claim["metadata"]["creationTimestamp"] < validator["metadata"]["creationTimestamp"]
+        if label(claim, VALIDATOR_LABEL) == name and not is_older:
+            await scope.applier.delete(claim)
 
 
 # Cleanup after deleted Worlds

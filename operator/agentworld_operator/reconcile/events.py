@@ -79,15 +79,18 @@ def _module_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iter
         yield EventRecord(reasons.MODULE_UNDECLARED, describe_undeclared(found))
 
 
-def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -> Iterator[EventRecord]:
+def validator_events(
+    stored: Object, status: Mapping[str, Any], *, epoch: int, is_first_start: bool = False
+) -> Iterator[EventRecord]:
     """Yield the events for the transition of a Validator to a new status.
 
     ``epoch`` is that of the active membership directory, and appears in the message if the validator has joined.
+    A membership that was merely unknown, as during hibernation, counts as new only at the world's first start.
     """
     name, before = name_of(stored), stored.get("status") or {}
     yield from _invalid_events(before, status)
     old_member, new_member = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
-    if new_member == TRUE and old_member != TRUE:
+    if new_member == TRUE and (old_member == FALSE or (is_first_start and old_member != TRUE)):
         yield EventRecord(reasons.VALIDATOR_JOINED, f"{name} is now in the membership directory (epoch {epoch})")
     if new_member == FALSE and old_member == TRUE:
         yield EventRecord(reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")
@@ -171,7 +174,8 @@ def _revocation_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> 
         if old_row is None:
             message = f"key {row['keyId']} was revoked (reason: {row.get('reason', 'unspecified')})"
             yield EventRecord(reasons.KEY_REVOKED, message)
-        if not row.get("pendingNodes") and (old_row is None or old_row.get("pendingNodes")):
+        has_converged = row.get("appliedBy") and not row.get("pendingNodes")
+        if has_converged and (old_row is None or old_row.get("pendingNodes")):
             message = f"all {row.get('appliedBy', 0)} nodes now reject key {row['keyId']}"
             yield EventRecord(reasons.REVOCATION_CONVERGED, message)
     condition, old_condition = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))

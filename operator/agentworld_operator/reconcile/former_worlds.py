@@ -18,8 +18,10 @@ from agentworld_client.bucket.object_store import BucketUnreachable
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
+from agentworld_control.observed import about_backup_of
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import World
+from agentworld_core.planning.topology import settings_revision
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.observation import NodeObservation
@@ -121,7 +123,7 @@ async def recheck_bucket(scope: WorldScope, nodes: NodeObservation, *, acting: b
         return ()
     location, record = f"{bucket.url}/{bucket.bucket}/{bucket.prefix}", annotation(config_map, FORMER_WORLDS)
     if record == UNCHECKED:
-        worlds = _describe_reported_worlds(nodes)
+        worlds = _describe_reported_worlds(scope, nodes)
         if worlds is None and acting:
             worlds = await _list_if_due(scope, nodes)
         if worlds is None:
@@ -140,11 +142,12 @@ async def recheck_bucket(scope: WorldScope, nodes: NodeObservation, *, acting: b
     return ()
 
 
-def _describe_reported_worlds(nodes: NodeObservation) -> str | None:
+def _describe_reported_worlds(scope: WorldScope, nodes: NodeObservation) -> str | None:
     """List the other worlds that the nodes have found in the bucket. Return None if no node has listed it."""
+    revision = settings_revision(scope.world.spec)
     reports = [
         status.bucket_other_worlds
-        for status in nodes.statuses.values()
+        for status in (about_backup_of(item, revision) for item in nodes.statuses.values())
         if status.bucket_other_worlds is not None and status.genesis_hash == nodes.genesis_hash
     ]
     if not reports:

@@ -12,9 +12,12 @@ from collections.abc import Mapping
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import NotAvailable
+from agentworld_core.manifests.resources import MembershipKey, Validator
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
+from agentworld_operator.plan.edits import edited_manifest
 from agentworld_operator.plan.files import read_settings
+from agentworld_operator.reconcile.implied import edits_to_keep
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
@@ -32,8 +35,11 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
     if not recipients:
         return SealedKeys()
     resources = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
+    manifests = [strip_to_manifest(resource) for resource in resources if label(resource, IMPLIED_LABEL) != "true"]
+    planned: list[Validator | MembershipKey] = [*topology.validators, *topology.keys]
+    manifests += [edited_manifest(item) for item in planned if edits_to_keep(scope, item)]
     backup = KeyBackup(
-        manifests=[strip_to_manifest(resource) for resource in resources if label(resource, IMPLIED_LABEL) != "true"],
+        manifests=manifests,
         keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},
         # An unreadable identity is left out. An older backup has it, and the World's status reports the problem.
         identities={

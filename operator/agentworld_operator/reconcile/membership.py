@@ -11,17 +11,19 @@ from agentworld_client.status import height_to_have
 from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
 from agentworld_control.party import build_card
 from agentworld_core.errors import InvalidField
+from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.planning.member_changes import explain_missing_quorum
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.services import services_without_address
-from agentworld_operator.reconcile.backend import key_id_in
+from agentworld_operator.reconcile.backend import key_id_in, keys_in
 from agentworld_operator.reconcile.cleanup import with_forced_removal
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
+from agentworld_operator.resources.objects import name_of
 
 
 async def ensure_first_keys(scope: WorldScope, *, acting: bool) -> dict[str, InvalidField]:
@@ -40,9 +42,8 @@ async def ensure_first_keys(scope: WorldScope, *, acting: bool) -> dict[str, Inv
             except InvalidField as error:
                 errors[f"MembershipKey {key.name}"] = error
     for validator in scope.topology.validators:
-        is_new_or_referenced = is_new or validator.spec.identity.secret_ref is not None
         has_secret = objects.identity_secret(validator.name) in scope.applier.owned("Secret")
-        if has_secret or (acting and is_new_or_referenced):
+        if has_secret or validator.spec.identity.secret_ref is not None or (acting and is_new):
             try:
                 await backend.ensure_identity(validator)
             except InvalidField as error:
@@ -69,7 +70,9 @@ async def advance_membership(
         peer_ids=scope.backend.peer_ids,
         now_ms=scope.now_ms,
         members_known_at=height_to_have(min_height, reports.statuses.values(), scope.world.metadata.annotations),
-        kept_key_ids=[key_id_in(secret, "active") for secret in scope.applier.owned("Secret").values()],
+        kept_key_ids=kept_key_ids(scope),
+        generated_identities=[item.name for item in scope.topology.validators if not item.spec.identity.secret_ref],
+        log_prefix=f"world {scope.qualified_name}: ",
         unknown_key_ids=[
             key_id
             for key in scope.snapshot.raw_keys.values()
@@ -86,6 +89,11 @@ async def advance_membership(
     if result.directory is not None:
         scope.context.membership[genesis_result.genesis_hash] = result
     return result
+
+
+def kept_key_ids(scope: WorldScope) -> list[str]:
+    """Return the ids of the keys that the validators' key directories mark as active, also of removed validators."""
+    return [key_id_in(secret, "active") for secret in scope.applier.owned("Secret").values()]
 
 
 def build_party_card(scope: WorldScope) -> str | None:
@@ -105,6 +113,7 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
     Members accept messages only from the identities in the membership directory, so a new identity works only after the
     other members have voted it in. If they have no quorum without this validator, its old identity must be restored.
     """
+    await _destroy_replaced_identities(scope, nodes.membership)
     directory, peer_ids = nodes.membership.in_force, scope.backend.peer_ids
     # If the active directory is unknown, we fall back to the first one, which any block may have replaced.
     may_be_outdated = directory is None and nodes.reached > 0
@@ -126,6 +135,30 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
         except InvalidField as error:
             errors[f"Validator {name}"] = error
     return errors
+
+
+async def _destroy_replaced_identities(scope: WorldScope, membership: MembershipResult) -> None:
+    """Delete each generated network identity that has been replaced, so that no later edit can bring it back."""
+    backend = scope.backend
+    for name, node in scope.validators.items() if membership.in_force else ():
+        secret = scope.applier.get_owned("Secret", objects.identity_secret(name))
+        reference = scope.topology.validator(name).spec.identity.secret_ref
+        if secret is None or (reference is not None and reference.name == name_of(secret)):
+            continue
+        if reference is None:
+            peer_ids = {backend.peer_ids.get(name)}
+        else:
+            peer_ids = {peer_id_of(signer.public_key) for signer in keys_in(secret).values()}
+        is_replaced = not peer_ids.isdisjoint(membership.history.replaced)
+        if reference is not None and not membership.needs_node(node.node_id, is_running=True):
+            # No directory lists this validator, so its identity is replaced as soon as its pod does not use it.
+            volumes = (scope.applier.get_owned("Pod", name) or {}).get("spec", {}).get("volumes", [])
+            is_mounted = any(volume.get("secret", {}).get("secretName") == name_of(secret) for volume in volumes)
+            is_replaced = name in backend.peer_ids and not is_mounted
+        if is_replaced:
+            await scope.applier.delete(secret)
+            if reference is None:
+                del backend.peer_ids[name], backend.identities[name]
 
 
 def _members_with_listed_identity(scope: WorldScope, nodes: NodeObservation, directory: Directory) -> list[str]:

@@ -32,7 +32,7 @@ from agentworld_operator.reconcile.events import (
 from agentworld_operator.reconcile.read import resources_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.undeclared_modules import read_undeclared
-from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
+from agentworld_operator.resources.objects import REACHED_HEIGHT, Object, annotation, genesis_config, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.keys import key_status
@@ -156,13 +156,23 @@ async def write_progress(context: Context, facts: WorldFacts) -> bool | None:
 def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:
     """Compute the new status and events of each Validator that existed when the reconcile started."""
     epoch = facts.directory.epoch if facts.directory is not None else 0
+    is_first_start = _is_first_start(scope)
     updates = []
     for node in facts.validators:
         if stored := scope.snapshot.raw_validators.get(node.name):
             previous = scope.context.status_cache.with_written_status(stored)
             status = validator_status(facts, node, previous)
-            updates.append(_StatusUpdate(stored, status, [*validator_events(previous, status, epoch=epoch)]))
+            events = validator_events(previous, status, epoch=epoch, is_first_start=is_first_start)
+            updates.append(_StatusUpdate(stored, status, [*events]))
     return updates
+
+
+def _is_first_start(scope: WorldScope) -> bool:
+    """Return whether the World has created its genesis itself, and no node had answered before this reconcile."""
+    genesis = scope.snapshot.children["ConfigMap"].get(genesis_config(scope.world.name))
+    if genesis is None or scope.stored_status.get("directory") or annotation(genesis, REACHED_HEIGHT):
+        return False
+    return bool(genesis["metadata"]["creationTimestamp"] >= scope.snapshot.raw_world["metadata"]["creationTimestamp"])
 
 
 async def _key_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:

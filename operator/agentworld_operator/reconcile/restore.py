@@ -14,15 +14,17 @@ import logging
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_name
+from agentworld_control.restore.manifests import is_generated
 from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import as_manifest
-from agentworld_core.manifests.resources import parse_manifest
+from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
+from agentworld_operator.plan.edits import EditRecord, edited_fields, record_config_map
 from agentworld_operator.plan.keys import SPEC_GENERATION
 from agentworld_operator.plan.sinks import Reference
 from agentworld_operator.reconcile.adoption import BUCKET_RETRY_SECONDS, AdoptionResult
@@ -148,7 +150,7 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
 
 
 async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionResult:
-    """Create the keys and the genesis of a restored world.
+    """Create the keys, the records of edited resources, and the genesis of a restored world.
 
     The genesis comes last, because it marks the restore as complete. If the operator is killed earlier, the next
     reconcile repeats the restore.
@@ -161,6 +163,10 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
             " a copy of these Secrets elsewhere, then delete them"
         )
         return AdoptionResult(blocker=(reasons.NOT_RESTORED, message))
+    for resource in map(parse_manifest, filter(is_generated, handoff.kept.manifests)):
+        if isinstance(resource, Validator | MembershipKey) and (fields := edited_fields(resource)):
+            record = EditRecord(kind=type(resource).__name__, name=resource.name, fields=fields)
+            await applier.create(record_config_map(world.metadata, record))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
     genesis["metadata"]["annotations"][INSTANCE] = RESTORED
@@ -197,6 +203,7 @@ async def _create_missing_resources(scope: WorldScope, handoff: RestoreHandoff) 
     topology, kube, namespace = scope.topology, scope.context.kube, scope.world.metadata.namespace
     members = handoff.kept.manifests
     secrets = identity_secrets([*topology.validators, *map(parse_manifest, members)], handoff.kept)
+    members = [manifest for manifest in members if not is_generated(manifest)]
     created = []
     for manifest in (*secrets, *members):
         if await kube.get(manifest["kind"], namespace, name_of(manifest)) is None:

@@ -18,6 +18,7 @@ from agentworld_operator.reconcile.access import AccessResult
 from agentworld_operator.reconcile.adoption import AdoptionResult
 from agentworld_operator.reconcile.declaration import check_declaration
 from agentworld_operator.reconcile.genesis import GenesisResult
+from agentworld_operator.reconcile.membership import kept_key_ids
 from agentworld_operator.reconcile.redelivery import RedeliveryResult
 from agentworld_operator.reconcile.rollout import RolloutResult
 from agentworld_operator.reconcile.scope import WorldScope
@@ -25,6 +26,7 @@ from agentworld_operator.reconcile.transfer import TransferResult
 from agentworld_operator.reconcile.workloads import WorkloadResult
 from agentworld_operator.status.alerts import dead_letter_counts, redelivery_rows
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.world import read_lacking_nodes
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,7 +122,9 @@ def assemble_facts(
         stored_keys=scope.backend.stored_keys,
         peer_ids=scope.backend.peer_ids,
         lost_keys={**results.key_errors, **results.genesis.config_map_errors, **identity_errors},
+        kept_key_ids=kept_key_ids(scope),
         membership=nodes.membership,
+        lacked_before=read_lacking_nodes(stored_world.get("status") or {}, nodes.membership.statements),
         unsigned=(*results.genesis.unsigned, *nodes.membership.unsigned),
         evidence=evidence,
         double_votes=[(offender_of(proof), proof.first.key_id) for proof in evidence.values()],
@@ -129,6 +133,7 @@ def assemble_facts(
         startups=nodes.startups,
         reached=nodes.reached,
         own_backup=results.own_backup,
+        credentials_problem=results.sinks.bucket_problem,
         transfer_wait=changes.transfer.waiting_for if changes is not None else "",
         # Pods and volumes
         cluster=cluster,

@@ -148,7 +148,8 @@ class _Rollout:
             changing_deployments += deferred_images  # the next reconcile applies them, now that we have the turn
         follower_wait = self._describe_rolling_followers(changing_deployments)
 
-        step = next_step(candidates, strategy, now_ms=scope.now_ms, followers=follower_wait)
+        replaceable = self._causes_of_outage(candidates) or candidates
+        step = next_step(replaceable, strategy, now_ms=scope.now_ms, followers=follower_wait)
         if step is not None:
             if step.replace and not any(node.name in self._nodes.statuses for node in self._validators):
                 step = RolloutStep(wait_reason="no validator is responding")
@@ -165,6 +166,16 @@ class _Rollout:
                 self._turns.end(scope.qualified_name)
             return step
         return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
+
+    def _causes_of_outage(self, candidates: Sequence[RolloutNode]) -> list[RolloutNode]:
+        """Return the validators that run with a network identity which nobody accepts, if no validator can vote.
+
+        The others only wait for their votes, so a rollout that waited for the others would never end.
+        """
+        if any(node.votes for node in candidates):
+            return []
+        stale = [node for node in candidates if node.name in self._nodes.stale_pods]
+        return [node for node in stale if node.outdated and not node.keep_reason]
 
     async def _replace(self, node: NodePlan, pod: Object) -> RolloutStep | None:
         """Delete a validator's outdated pod and return None, or return a step that says why the deletion must wait.

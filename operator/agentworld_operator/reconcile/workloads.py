@@ -12,9 +12,6 @@ from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
-from agentworld_core.manifests.fields import changed_fields
-from agentworld_core.manifests.resources import MembershipKey
-from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
@@ -22,7 +19,6 @@ from agentworld_core.planning.topology import NodePlan, Topology, remote_peer_en
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
-from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
@@ -84,36 +80,6 @@ class WorkloadResult:
     """A message for each failure of the World's Ingress or HTTPRoute."""
 
 
-async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
-    """Apply the Validators and MembershipKeys that are generated from the World's spec, such as from its replica count.
-
-    Return the fields that a user has edited on these Validators. Such edits have no effect, because the World's
-    template decides the values.
-
-    A recreated MembershipKey gets the ``spec.generation`` of its stored keys, so that raising it by one starts a
-    rotation.
-    """
-    overruled: list[str] = []
-    for planned in scope.topology.implied:
-        resource = _with_stored_generation(scope, planned) if isinstance(planned, MembershipKey) else planned
-        stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, resource))
-        # If we have just changed the Validator, the snapshot is outdated. The next reconcile compares it.
-        if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
-            validator = next(item for item in scope.snapshot.validators if item.name == resource.name)
-            overruled += [
-                f"Validator {validator.name} {path}" for path in changed_fields(validator.spec, resource.spec)
-            ]
-    return tuple(overruled)
-
-
-def _with_stored_generation(scope: WorldScope, key: MembershipKey) -> MembershipKey:
-    """Return a MembershipKey with the ``spec.generation`` for which its newest stored key was created, if any."""
-    newest = scope.backend.stored_keys[key.name].newest
-    if newest is None:
-        return key
-    return dataclasses.replace(key, spec=dataclasses.replace(key.spec, generation=newest.spec_generation))
-
-
 async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> WorkloadResult:
     """Apply the shared objects, volumes, pods and Deployments of a World, and delete those of departed validators."""
     # After the user has accepted a loss of blocks, record the lower height only once the status has it too. Recording
@@ -126,10 +92,9 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     await _ensure_shared_objects(scope, nodes, sinks, agent_seeds=agent_seeds.seeds)
     result = await _ensure_nodes(scope, nodes)
     await record_instance(scope)  # on the new volume claims
-    directory = nodes.membership.in_force
-    departed = await delete_departed_validators(scope, directory) if directory is not None else []
+    departed = await delete_departed_validators(scope, nodes.membership)
     await clear_force_annotations(scope, nodes, departed)
-    await delete_unused_resources(scope, directory)
+    await delete_unused_resources(scope, nodes)
     route_problems = await ensure_routes(scope, nodes.genesis_hash)
     return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems, route_problems=route_problems)
 
@@ -218,7 +183,7 @@ async def _ensure_shared_objects(
     ]
     old_sinks_secret = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))
     if sinks.secret is not None:
-        desired.append(sinks.secret)
+        desired.insert(0, sinks.secret)  # before the settings that need it
     elif old_sinks_secret is not None:
         await applier.delete(old_sinks_secret)
     ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
@@ -366,11 +331,10 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
 
 def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bool:
     """Return whether a validator needs a pod, which it does unless it is suspended or has finished leaving."""
-    directory = nodes.membership.in_force
     if scope.topology.is_suspended(node):
         return False
-    has_left = node.leaving and directory is not None and find_member(directory, node.node_id) is None
-    return not has_left
+    has_pod = scope.applier.get_owned("Pod", node.name) is not None
+    return not node.leaving or nodes.membership.needs_node(node.node_id, is_running=has_pod)
 
 
 def _is_dead_end(pod: Object, *, outdated: bool, now_ms: int) -> bool:

@@ -20,7 +20,7 @@ on the World:
 - Deleted: the remaining Validators and MembershipKeys get the reason WorldMissing.
 - Invalid manifest: only owner references and statuses are written. The nodes keep running and are not polled.
 - Paused, blocked by adoption or restore, or with contradictory manifests: the nodes are polled and the status is
-  written, but steps 3 to 7 change nothing.
+  written, but steps 3 to 7 change nothing except the records of the user's edits.
 - In both cases, valid edits of the tokens and the certificate are still applied, unless the World is paused.
 - No genesis yet: steps 5 and 7 are skipped, so no node starts.
 - A step raises: the reconcile ends there, and the queue retries it with backoff. If the failure lasts, the controller
@@ -33,7 +33,8 @@ import dataclasses
 from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
-from agentworld_core.planning.topology import plan_world
+from agentworld_core.planning.topology import with_former_governance
+from agentworld_operator.plan.edits import plan_with_records, read_records
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, with_gateway_count
 from agentworld_operator.plan.kube_nodes import termination_deadline_ms
 from agentworld_operator.plan.pod_inputs import input_references, missing_inputs, with_input_revisions
@@ -49,13 +50,15 @@ from agentworld_operator.reconcile.access import (
 )
 from agentworld_operator.reconcile.adoption import AdoptionResult, adopt_orphaned_objects
 from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.backend import find_governance_names
 from agentworld_operator.reconcile.bucket import read_hibernated_backup
 from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orphaned_resources
-from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.context import ApiSnapshot, Context
 from agentworld_operator.reconcile.events import condition_of, post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
 from agentworld_operator.reconcile.former_worlds import recheck_bucket
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
+from agentworld_operator.reconcile.implied import ensure_implied_resources, record_edits
 from agentworld_operator.reconcile.ledger_access import build_ledger_access
 from agentworld_operator.reconcile.membership import (
     advance_membership,
@@ -77,7 +80,7 @@ from agentworld_operator.reconcile.results import AppliedChanges, StepResults, a
 from agentworld_operator.reconcile.rollout import advance_rollout
 from agentworld_operator.reconcile.scope import WorldScope, was_initialized
 from agentworld_operator.reconcile.transfer import reconcile_transfer
-from agentworld_operator.reconcile.workloads import ensure_implied_resources, ensure_workloads
+from agentworld_operator.reconcile.workloads import ensure_workloads
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of
 from agentworld_operator.status.facts import WorldFacts
@@ -112,20 +115,30 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         return Outcome(degraded_reason=reasons.INVALID_SPEC)
 
     # 2. Plan the nodes. Then adopt the objects of a deleted World of this name, or restore the World from its bucket.
-    world = snapshot.world
-    if not declares_gateway_count(raw_world):
-        world = with_gateway_count(world, applier.get_owned("Deployment", objects.follower_name(name, "gateway")))
-    topology = with_addresses(plan_world(world, snapshot.validators, snapshot.keys), applier.owned("Service"))
-    scope = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
+    scope = _plan_scope(context, snapshot, applier)
     adoption = await adopt_orphaned_objects(scope)
     if adoption.is_empty:
         adoption = await restore_world(scope)
-        # Reading a bucket can take more than a minute, so the remaining steps need a new reading of the clock.
-        now_ms = context.now_ms()
-        scope = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=now_ms)
+    if adoption.adopted:
+        scope = _plan_scope(context, snapshot, applier)  # the World now owns more keys, and the records of edits
+    # Reading a bucket can take more than a minute, so the remaining steps need a new reading of the clock.
+    scope = dataclasses.replace(scope, now_ms=context.now_ms())
     if adoption.adopted:
         await post_world_event(scope, reasons.FORMER_WORLD_ADOPTED, adoption.adopted)
     return await _reconcile_valid_world(scope, adoption, access_secrets)
+
+
+def _plan_scope(context: Context, snapshot: ApiSnapshot, applier: Applier) -> WorldScope:
+    """Plan the nodes and keys of a valid World, from its resources and from the objects that outlive them."""
+    world = snapshot.world
+    assert world is not None
+    if not declares_gateway_count(snapshot.raw_world):
+        world = with_gateway_count(world, applier.get_owned("Deployment", objects.follower_name(world.name, "gateway")))
+    records = read_records(applier.owned("ConfigMap").values())
+    topology = plan_with_records(world, snapshot.validators, snapshot.keys, records=records)
+    topology = with_former_governance(topology, find_governance_names(context, applier, world.name))
+    topology = with_addresses(topology, applier.owned("Service"))
+    return WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
 
 
 async def _reconcile_valid_world(
@@ -155,6 +168,8 @@ async def _reconcile_valid_world(
     membership = await advance_membership(scope, genesis_result, reports, acting=acting)
     nodes = observe_nodes(scope, genesis_result, reports, membership)
     card = build_party_card(scope)
+    if not adoption.blocker:
+        await record_edits(scope, membership)
 
     # 5. Create the configuration, Services, volumes and pods. Then serve the requests in the World's annotations.
     changes = None

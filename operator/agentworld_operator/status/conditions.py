@@ -74,7 +74,7 @@ def _ineffective_findings(facts: WorldFacts, findings: Sequence[Condition]) -> I
 
 
 def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list[Condition]:
-    """Return a Progressing condition for each pending load balancer and each unready gateway or observer Deployment.
+    """Return Progressing conditions for pending load balancers, unready Deployments and settings on their way.
 
     The World can be Ready without them. These conditions only get a deadline, and are reported once it has passed.
     """
@@ -96,7 +96,11 @@ def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list
             messages.append(
                 f"{ready} of {desired} pods of Deployment {objects.follower_name(world.name, kind)} are ready"
             )
-    return [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
+    waits = [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
+    if behind := facts.behind_settings():
+        message = f"these nodes have not loaded the current settings yet: {listing(behind)}"
+        waits.append(true(reasons.PROGRESSING, reasons.NODES_PENDING, message))
+    return waits
 
 
 def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:

@@ -62,6 +62,9 @@ class WorldFacts(ObservedWorld):
     """The verified proofs that a validator voted twice, by content id."""
     own_backup: OwnBackup | None
     """The last own block in the bucket if the operator has read it, which it does only while no validator runs."""
+    credentials_problem: str = ""
+    """A message if the Secret with the credentials of the bucket is missing or incomplete."""
+
     unusable_references: tuple[str, ...] = ()
     """A message for an unusable CA bundle, and for each missing ConfigMap or Secret of a pod template."""
     transfer_wait: str
@@ -93,7 +96,7 @@ class WorldFacts(ObservedWorld):
         """
         summary = super().storage
         if self.own_backup is None:
-            return summary
+            return dataclasses.replace(summary, bucket_problem=summary.bucket_problem or self.credentials_problem)
         height = self.own_backup.height
         message = (
             f"the blocks after height {height} are not backed up, and exist only on the validators'"
@@ -114,6 +117,11 @@ class WorldFacts(ObservedWorld):
             if object_name == name or object_name.startswith(f"{name}-"):
                 return text
         return ""
+
+    def has_left(self, node: NodePlan) -> bool:
+        """Return whether a validator that is leaving has left the membership directory, and its pod is gone."""
+        has_pod = self.pod(node.name).exists or node.name in self.cluster.live_pods
+        return node.leaving and not has_pod and not self.membership.needs_node(node.node_id, is_running=False)
 
     def is_silent(self, node: NodePlan) -> bool:
         """Return whether a validator's container has passed its startup probe, but its node does not answer now."""
@@ -152,6 +160,11 @@ class WorldFacts(ObservedWorld):
             f' "$(base64 -w0 {file})" | kubectl -n {world.namespace} patch {config_map} --type merge'
             " --patch-file /dev/stdin"
         )
+
+    def how_to_discard(self, draft: Draft) -> str:
+        world = self.topology.world.metadata
+        config_map, patch = names.unsigned_config(world.name), f'{{"binaryData":{{"{draft.file_name}":null}}}}'
+        return f"kubectl -n {world.namespace} patch configmap {config_map} --type merge -p '{patch}'"
 
     def how_to_restore(self) -> str:
         return (

@@ -157,7 +157,7 @@ def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | 
             kind,
             reasons.NOT_IN_USE,
             "this key is not in use. List it in governance.keys of the World, or create the Validator that it refers"
-            " to",
+            " to. If another MembershipKey has replaced it, delete it",
         )
     if active is None:
         blocked = _why_blocked(facts)
@@ -344,6 +344,7 @@ def _degraded_condition(
         return true(kind, reason, ". ".join(sentences))
     newest, reference = generations.newest, key.spec.secret_ref
     is_unused = newest is not None and referenced_key_id not in ("", newest.entry.key_id)
+    is_unused = is_unused and key in keys_in_use(facts.topology)  # an unused MembershipKey is not rotated
     if reference is not None and is_unused and not _is_rotation_requested(facts, key, generations):
         message = f"Secret {reference.name} now contains key {referenced_key_id}, which is not in use"
         return true(kind, reasons.SECRET_CHANGED, f"{message}. Increment spec.generation to rotate to this key")

@@ -40,6 +40,7 @@ _BLOCKING_REASONS = (
     reasons.REMOVAL_REFUSED,
     reasons.CHANGE_REFUSED,
     reasons.DIRECTORY_REFUSED,
+    reasons.DRAFT_OUTDATED,
     reasons.REVOCATION_REFUSED,
     reasons.KEY_REFUSED,
     reasons.REVOCATION_STALLED,
@@ -108,6 +109,8 @@ def validator_progress(facts: WorldFacts, node: NodePlan, *, ready: Condition, d
             else []
         )
         return Progress(faults=faults, work=stopping, idle_reason=reasons.SUSPENDED, is_stopped=True)
+    if ready.reason == reasons.LEAVING and facts.has_left(node):
+        return Progress(faults=faults, idle_reason=reasons.VALIDATOR_LEFT, is_stopped=True)
     work = []
     if node.name in facts.outdated and not (facts.rollout_step and facts.rollout_step.held):
         work.append(_work(reasons.ROLLING, "the pod is outdated; see the Progressing condition of the World"))

@@ -147,13 +147,12 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition
         problem = facts.wrong_keys[f"MembershipKey {node.key}"]
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
+    leaving = "the validator is leaving the membership directory, after which its pod is deleted"
+    left = "the validator has left the membership directory, and its pod is deleted"
     lacks_quorum = node.node_id in facts.available
     lagging = "the validator is waiting for a quorum" if lacks_quorum else "the validator is behind and is catching up"
     by_phase = {
-        "Draining": (
-            reasons.LEAVING,
-            "the validator is leaving the membership directory, after which its pod is deleted",
-        ),
+        "Draining": (reasons.LEAVING, left if facts.has_left(node) else leaving),
         "Suspended": (
             reasons.SUSPENDED,
             "the validator is suspended. Its pod is stopped, but it keeps its data and remains a member",

@@ -20,6 +20,7 @@ from agentworld_core.manifests.fields import format_duration
 from agentworld_core.manifests.statuses import WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
 from agentworld_core.membership.parties import members_by_party
+from agentworld_core.messages import Revocation
 from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE
 from agentworld_operator.resources import objects
@@ -283,10 +284,24 @@ def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
                     "statement": unsigned_id(statement),
                     "appliedBy": listeners - len(pending),
                     "pendingNodes": pending,
+                    "stoppedNodes": [name for name in facts.lacking(key_id) if name not in pending],
                 }
             )
         )
     return rows
+
+
+def read_lacking_nodes(status: Mapping[str, Any], statements: Mapping[str, Revocation]) -> dict[str, list[str]]:
+    """Return the nodes that had not confirmed each revocation according to a stored status, by key id."""
+    rows = status.get("revocations") or []
+    lacking = {row["keyId"]: [*row.get("pendingNodes", ()), *row.get("stoppedNodes", ())] for row in rows}
+    if rows and int(status.get("revokedKeys") or 0) > len(rows):
+        # The status has room only for the newest revocations. A node that lacks an older one lacks these too.
+        oldest = min(rows, key=lambda row: milliseconds_of(row.get("revokedAt")))
+        limit_ms = milliseconds_of(oldest.get("revokedAt"))
+        older = [key_id for key_id, item in statements.items() if item.revoked_at_ms // 1000 <= limit_ms // 1000]
+        return dict.fromkeys(older, lacking[oldest["keyId"]]) | lacking
+    return lacking
 
 
 def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -336,8 +351,12 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
         # The forecast drifts even in an idle world, and each new value would be an API write.
         stored = before.get("secondsLeft") or 0
         fields["secondsLeft"] = stored if abs(seconds - stored) <= stored // 10 else seconds
-    if not facts.topology.world.spec.storage.object_store:
+    store = facts.topology.world.spec.storage.object_store
+    if store is None:
         return fields
+    location = "/".join(filter(None, [store.endpoint.rstrip("/"), store.bucket, store.prefix.strip("/")]))
+    if before.get("bucketLocation", location) != location:
+        before = {}  # the stored values describe the former bucket
     bucket_time = str(before.get("bucketTime") or "")
     if summary.bucket_complete_ms > milliseconds_of(bucket_time):
         bucket_time = timestamp(summary.bucket_complete_ms)
@@ -345,6 +364,7 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     last_problem = str(before.get("bucketProblem") or "")
     damage = last_problem if is_stopped and BACKUP_DAMAGED in last_problem else ""
     return fields | {
+        "bucketLocation": location,
         "bucketComplete": summary.bucket_complete and not damage,
         "bucketProblem": damage or summary.bucket_problem or _unchecked_bucket_note(facts),
         "bucketHeight": summary.bucket_height if _is_bucket_height_known(facts) else before.get("bucketHeight") or 0,
@@ -360,7 +380,7 @@ def _is_bucket_height_known(facts: WorldFacts) -> bool:
     """
     if facts.storage.bucket_height or facts.own_backup is not None:
         return True
-    is_listed = any(status.bucket_other_worlds is not None for status in facts.statuses.values())
+    is_listed = any(status.bucket_other_worlds is not None for status in facts.backup_reports.values())
     return is_listed and bool(facts.storage.bucket_problem)
 
 

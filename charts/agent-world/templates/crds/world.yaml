@@ -4908,6 +4908,11 @@ spec:
                       x-kubernetes-list-type: set
                       items:
                         type: string
+                    stoppedNodes:
+                      type: array
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
               revokedKeys:
                 description: Total number of revoked keys.
                 type: integer
@@ -5141,6 +5146,8 @@ spec:
                   bucketTime:
                     type: string
                     format: date-time
+                  bucketLocation:
+                    type: string
                   bucketNeededBlocks:
                     description: Number of old blocks that no running node has fetched yet after a restore. While this is
                       set, keep the bucket from which the World was restored.

@@ -1,0 +1,158 @@
+"""The records that keep a user's edits when a Validator or a MembershipKey is deleted.
+
+The manual sets rotation schedules, revocations and network identities with ``kubectl patch`` on generated resources.
+These are in no manifest, and the resources are deleted with their World. Each edited resource therefore has a
+ConfigMap, which is retained like the keys, and from which the resource is generated again.
+
+A revocation is permanent from the moment at which the operator accepts it, but it can be signed only while the nodes
+run and the key holders cooperate. Until then it is recorded for every MembershipKey, also for one with a manifest.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.fields import as_manifest, read_spec
+from agentworld_core.manifests.member_specs import RevokedSpec
+from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Metadata, Validator, World
+from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world
+from agentworld_operator.decoding import decode_json
+from agentworld_operator.resources.objects import COMPONENT_LABEL, EDITS_COMPONENT, Object, label, metadata, name_of
+
+log = logging.getLogger(__name__)
+
+_Member = TypeVar("_Member", Validator, MembershipKey)
+
+_EDITABLE_FIELDS = {
+    "Validator": ("weight", "roles", "identity", "suspend", "drain"),
+    "MembershipKey": ("generation", "rotation", "secretRef", "publicKey", "revoked"),
+}
+_ENTRY = "edits.json"
+
+
+@dataclass(frozen=True, kw_only=True)
+class EditRecord:
+    """The part of one resource that must outlive it."""
+
+    kind: str
+    name: str
+    uid: str = ""
+    """The UID of the resource that has these edits. A resource with another UID has yet to receive them."""
+
+    fields: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    """The edited fields of a generated resource, in the notation of a manifest."""
+
+    unsigned: tuple[RevokedSpec, ...] = ()
+    """The entries of ``spec.revoked`` that governance has not signed yet."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to keep."""
+        return not self.fields and not self.unsigned
+
+
+Records = Mapping[tuple[str, str], EditRecord]
+"""The records of a World, by the kind and the name of their resource."""
+
+
+def edited_fields(resource: Validator | MembershipKey) -> dict[str, Any]:
+    """Return the fields that a user has set on a generated resource. A resource with a manifest has none."""
+    if resource.metadata.labels.get(IMPLIED_LABEL) != "true":
+        return {}
+    editable = _EDITABLE_FIELDS[type(resource).__name__]
+    return {name: value for name, value in as_manifest(resource.spec).items() if name in editable}
+
+
+def edited_manifest(resource: Validator | MembershipKey) -> Object:
+    """Build the manifest of a generated resource for the key backup, without the World's pod template."""
+    fixed = {name: value for name, value in as_manifest(resource.spec).items() if name in ("purpose", "validator")}
+    return {
+        "apiVersion": API_VERSION,
+        "kind": type(resource).__name__,
+        "metadata": {"name": resource.name, "labels": {IMPLIED_LABEL: "true", WORLD_LABEL: resource.spec.world}},
+        "spec": {"world": resource.spec.world, **fixed, **edited_fields(resource)},
+    }
+
+
+def record_name(world: str, kind: str, name: str) -> str:
+    """Return the name of the ConfigMap with the record of a resource."""
+    return f"{world}.{kind.lower()}.{name}"
+
+
+def record_config_map(world: Metadata, record: EditRecord) -> Object:
+    """Build the ConfigMap that holds a record."""
+    document = {**vars(record), "unsigned": [as_manifest(entry) for entry in record.unsigned]}
+    return {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": metadata(world, record_name(world.name, record.kind, record.name), component=EDITS_COMPONENT),
+        "data": {_ENTRY: json.dumps(document, sort_keys=True)},
+    }
+
+
+def read_records(config_maps: Iterable[Object]) -> Records:
+    """Return the records among a World's ConfigMaps. A damaged one is logged and skipped."""
+    records = {}
+    for config_map in config_maps:
+        if label(config_map, COMPONENT_LABEL) != EDITS_COMPONENT:
+            continue
+        try:
+            document = decode_json(config_map["data"][_ENTRY])
+            record = EditRecord(
+                kind=str(document["kind"]),
+                name=str(document["name"]),
+                uid=str(document["uid"]),
+                fields=dict(document["fields"]),
+                unsigned=tuple(read_spec(RevokedSpec, entry) for entry in document["unsigned"]),
+            )
+        except (LookupError, TypeError, ValueError, InvalidField) as error:
+            log.warning("ignoring the damaged ConfigMap %s: %s", name_of(config_map), error)
+        else:
+            records[record.kind, record.name] = record
+    return records
+
+
+def plan_with_records(
+    world: World, validators: Sequence[Validator], keys: Sequence[MembershipKey], *, records: Records
+) -> Topology:
+    """Plan a World as ``plan_world`` does, with the recorded edits in the resources that are generated again."""
+    topology = plan_world(world, validators, keys)
+    if not records:
+        return topology
+    by_name = {item.name: item for item in validators}
+    by_name |= {item.name: _with_edits(item, records) for item in topology.implied if isinstance(item, Validator)}
+    topology = plan_world(world, by_name.values(), keys)
+    missing = [item.name for item in topology.implied if isinstance(item, MembershipKey)]
+    planned = {key.name: _with_edits(key, records) if key.name in missing else key for key in topology.keys}
+    for record in records.values():
+        # The revocations of a key that is gone for good pass to the governance key, which signs them.
+        holder = planned.get(record.name) or planned.get(topology.governance_keys[0])
+        if record.unsigned and holder is not None:
+            planned[holder.name] = _with_revoked(holder, record.unsigned)
+    implied = [planned[item.name] if isinstance(item, MembershipKey) else item for item in topology.implied]
+    return dataclasses.replace(topology, keys=tuple(planned.values()), implied=tuple(implied))
+
+
+def _with_edits(resource: _Member, records: Records) -> _Member:
+    """Return a generated resource with the recorded edits that it has yet to receive."""
+    record = records.get((type(resource).__name__, resource.name))
+    if record is None or (record.uid and record.uid == resource.metadata.uid):
+        return resource
+    try:
+        spec = read_spec(type(resource.spec), {**record.fields, **as_manifest(resource.spec)})
+    except InvalidField as error:
+        log.warning("ignoring the recorded edits of %s %s: %s", record.kind, record.name, error)
+        return resource
+    return dataclasses.replace(resource, spec=spec)
+
+
+def _with_revoked(key: MembershipKey, entries: Iterable[RevokedSpec]) -> MembershipKey:
+    listed = {entry.key_id for entry in key.spec.revoked}
+    revoked = (*key.spec.revoked, *(entry for entry in entries if entry.key_id not in listed))
+    return dataclasses.replace(key, spec=dataclasses.replace(key.spec, revoked=revoked))

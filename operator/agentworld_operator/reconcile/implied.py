@@ -1,0 +1,108 @@
+"""Create the Validators and MembershipKeys that a World implies, and keep the user's edits of them.
+
+``plan.edits`` explains the records. A record is written before a status acknowledges the edit, so an edit that a status
+shows survives the deletion of its resource.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+from agentworld_control.membership import MembershipResult
+from agentworld_core.manifests.fields import changed_fields
+from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
+from agentworld_core.planning.topology import VALIDATOR_LABEL
+from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_config_map, record_name
+from agentworld_operator.plan.implied import implied_manifest
+from agentworld_operator.plan.keys import KEY_LABEL
+from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.resources.objects import Object, label, uid_of
+
+
+async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
+    """Apply the Validators and MembershipKeys that are generated from the World's spec, such as from its replica count.
+
+    Return the fields that a user has edited on these Validators and that have no effect, because the World's template
+    decides their values.
+    """
+    overruled: list[str] = []
+    records = read_records(scope.applier.owned("ConfigMap").values())
+    for planned in scope.topology.implied:
+        if isinstance(planned, MembershipKey):
+            await scope.applier.ensure(implied_manifest(scope.world.metadata, _with_stored_generation(scope, planned)))
+            continue
+        stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, planned))
+        record = records.get(("Validator", planned.name))
+        if stored is not None and record is not None and record.uid != uid_of(stored):
+            # A field that we have applied would be removed by our next apply, so the edits come back in a patch.
+            version = {"resourceVersion": stored["metadata"]["resourceVersion"]}
+            await scope.applier.try_patch(stored, {"metadata": version, "spec": edited_fields(planned)})
+        # If we have just changed the Validator, the snapshot is outdated. The next reconcile compares it.
+        elif stored is not None and stored is scope.snapshot.raw_validators.get(planned.name):
+            validator = next(item for item in scope.snapshot.validators if item.name == planned.name)
+            overruled += [f"Validator {validator.name} {path}" for path in changed_fields(validator.spec, planned.spec)]
+    return tuple(overruled)
+
+
+def _with_stored_generation(scope: WorldScope, key: MembershipKey) -> MembershipKey:
+    """Raise a key's ``spec.generation`` to that of its stored keys, so that raising it by one starts a rotation."""
+    generation = max(key.spec.generation, _stored_generation(scope, key))
+    return dataclasses.replace(key, spec=dataclasses.replace(key.spec, generation=generation))
+
+
+def _stored_generation(scope: WorldScope, key: MembershipKey) -> int:
+    newest = scope.backend.stored_keys[key.name].newest
+    return 1 if newest is None else newest.spec_generation
+
+
+def edits_to_keep(scope: WorldScope, resource: Validator | MembershipKey) -> dict[str, Any]:
+    """Return the edited fields of a generated resource, without a generation that the stored keys already show."""
+    fields = edited_fields(resource)
+    if isinstance(resource, MembershipKey) and resource.spec.generation <= _stored_generation(scope, resource):
+        fields.pop("generation", None)
+    return fields
+
+
+async def record_edits(scope: WorldScope, membership: MembershipResult) -> None:
+    """Bring the records up to date. This is done even for a paused World, whose resources may be deleted too."""
+    applier, topology = scope.applier, scope.topology
+    records = dict(read_records(applier.owned("ConfigMap").values()))
+    keys = [key for key in topology.keys if key.name not in topology.former_keys]
+    planned: list[Validator | MembershipKey] = [*topology.validators, *keys]
+    updated = [_build_record(scope, item, membership, records.pop(_key_of(item), None)) for item in planned]
+    # The keys of a validator stay until it has left, and so do its edits, because the user may bring it back.
+    secrets = applier.owned("Secret").values()
+    has_holder = any(key.name == topology.governance_keys[0] for key in keys)
+    for record in records.values():
+        owner_label = VALIDATOR_LABEL if record.kind == "Validator" else KEY_LABEL
+        fields = record.fields if any(label(secret, owner_label) == record.name for secret in secrets) else {}
+        updated.append(dataclasses.replace(record, fields=fields, unsigned=() if has_holder else record.unsigned))
+    for record in updated:
+        if not record.is_empty:
+            await applier.ensure(record_config_map(scope.world.metadata, record))
+        elif live := applier.get_owned("ConfigMap", record_name(scope.world.name, record.kind, record.name)):
+            await applier.delete(live)
+
+
+def _key_of(resource: Validator | MembershipKey) -> tuple[str, str]:
+    return type(resource).__name__, resource.name
+
+
+def _build_record(
+    scope: WorldScope, resource: Validator | MembershipKey, membership: MembershipResult, before: EditRecord | None
+) -> EditRecord:
+    kind, name = _key_of(resource)
+    record = EditRecord(kind=kind, name=name, fields=edits_to_keep(scope, resource))
+    if isinstance(resource, MembershipKey):
+        requested = [entry for entry in resource.spec.revoked if entry.key_id not in membership.revocations.unknown]
+        unsigned = tuple(entry for entry in requested if not membership.is_revoked(entry.key_id))
+        return dataclasses.replace(record, unsigned=unsigned)
+    if record.fields and _has_edits(scope.applier.get(kind, name), resource):
+        return dataclasses.replace(record, uid=uid_of(scope.applier.children[kind][name]))
+    return dataclasses.replace(record, uid=before.uid if before else resource.metadata.uid)
+
+
+def _has_edits(live: Object | None, planned: Validator) -> bool:
+    parsed = None if live is None else parse_manifest(live)
+    return isinstance(parsed, Validator) and edited_fields(parsed) == edited_fields(planned)
