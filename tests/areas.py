@@ -80,6 +80,7 @@ AREAS = {
         "integration/test_many_epochs.py",
         "integration/test_parties.py",
         "integration/test_player_tokens.py",
+        "simulation/control/",
         "unit/cli/commands/test_card_found_join.py",
         "unit/node/membership/",
         "unit/operator/test_membership.py",

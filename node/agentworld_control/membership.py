@@ -60,6 +60,7 @@ from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation, is_listed, select_recent
 from agentworld_core.membership.rotation import KEPT_GENERATIONS, NodeReport, RefusedChange, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
+from agentworld_core.planning.member_changes import is_heard
 from agentworld_core.planning.membership import (
     MembershipInputs,
     MembershipPlan,
@@ -252,7 +253,9 @@ class MembershipResult:
 
     def can_vote(self, node: NodePlan, status: NodeStatus | None) -> bool:
         """Return whether a node is a member and reports in ``status`` that it is in sync and has a valid key."""
-        return status is not None and status.in_sync and status.voting and self.is_member(node)
+        if self.directory is None or status is None or not self.is_member(node):
+            return False
+        return status.in_sync and status.voting and is_heard(self.directory, node.node_id, status.peer_id)
 
     def present_elsewhere(self, statuses: Iterable[NodeStatus]) -> list[str]:
         """Return the sorted ids of the members that others run and that our nodes' statuses report as in sync."""
@@ -379,6 +382,7 @@ class _MembershipReconciler:
         used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
         complete = [draft.document for draft in external_drafts if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
+        has_quorum = is_quorum(current, self._present_members(current))
         # The nodes may activate this directory even if it trusts a key that is revoked by now.
         stored_next = (
             signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
@@ -396,7 +400,8 @@ class _MembershipReconciler:
                 pending=stored_next,
                 is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
             ),
-            refused_directory=before.refused_directory if self._observation.now_ms < before.refused_until_ms else None,
+            has_quorum=has_quorum,
+            refused_directory=self._lasting_refusal(current, before, has_quorum=has_quorum),
             refused_until_ms=before.refused_until_ms,
         )
         if acting:
@@ -411,7 +416,7 @@ class _MembershipReconciler:
             result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
         inputs = self._plan_inputs(current, result)
         plan = plan_membership(inputs)
-        result = replace(result, plan=plan, has_quorum=is_quorum(current, self._present_members(current)))
+        result = replace(result, plan=plan)
         if result.pending is not None and collector.binds and collector.waiting(result.pending, result.statements):
             unwanted = find_unwanted_changes(inputs, result.pending, peer_ids=self._observation.peer_ids)
             result = replace(result, unwanted_changes=tuple(unwanted))
@@ -424,6 +429,13 @@ class _MembershipReconciler:
             await collector.keep(result.unsigned, result.statements)
         has_unknown_successor = self._has_unknown_successor(current, result.pending, refusal=result.refused_directory)
         return replace(result, has_unknown_successor=has_unknown_successor)
+
+    def _lasting_refusal(self, current: Directory, before: MembershipResult, *, has_quorum: bool) -> Refusal | None:
+        """Return the nodes' last rejection of a directory, unless it is time to sign another one."""
+        refusal = before.refused_directory
+        # Without a quorum, the directory that the nodes have preferred keeps waiting, so a retry would fail again.
+        is_stuck = refusal is not None and refusal.error.reason == FORKED and before.directory == current
+        return refusal if self._observation.now_ms < before.refused_until_ms or (is_stuck and not has_quorum) else None
 
     def _has_unknown_successor(self, current: Directory, pending: Directory | None, *, refusal: Refusal | None) -> bool:
         """Return whether the nodes have scheduled a directory other than ``pending``, or have refused ours for one."""
@@ -583,16 +595,18 @@ class _MembershipReconciler:
         """Return the network identity (peer ID) to list in the directory for each validator, by name.
 
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
-        startup, and if the directory changed before the restart, its peers would drop all its messages. A
-        generated identity that has been replaced is never listed again, because it may have leaked.
+        startup, and if the directory changed before the restart, its peers would drop all its messages. The others
+        must also have a quorum, or the directory would wait until the user has taken the change back. A generated
+        identity that has been replaced is never listed again, because it may have leaked.
         """
         peer_ids = dict(self._observation.peer_ids)
+        has_quorum = current is not None and is_quorum(current, self._present_members(current))
         for node in self._validators:
             member = find_member(current, node.node_id) if current is not None else None
-            report = self._reports.get(node.name)
-            stored = peer_ids.get(node.name, "")
+            report, stored = self._reports.get(node.name), peer_ids.get(node.name, "")
+            is_running = report is not None and report.peer_id == stored
             is_replaced = stored in self._history.replaced and node.name in self._observation.generated_identities
-            if member is not None and (report is None or report.peer_id != stored or is_replaced):
+            if member is not None and (is_replaced or not is_running or not has_quorum):
                 peer_ids[node.name] = member.peer_id
         return peer_ids
 
@@ -604,8 +618,8 @@ class _MembershipReconciler:
 
     def _present_members(self, current: Directory) -> list[str]:
         """Return the IDs of the local and remote validators that are in sync and can therefore vote."""
-        reports = self._reports
-        local = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
+        reports = {node.node_id: self._reports[node.name] for node in self._validators if node.name in self._reports}
+        local = [name for name, report in reports.items() if report.in_sync and is_heard(current, name, report.peer_id)]
         return [*local, *self._remote_reports(current)]
 
     def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:

@@ -82,7 +82,7 @@ def plan_revocations(
 
     Unless it is forced, a revocation that would leave too few usable governance keys is refused. One that would cost
     the quorum is deferred until the key has been replaced, because a world without a quorum could not activate the
-    replacement. That also holds for the quorum of the ``pending`` directory. If the nodes hold a next directory that is
+    replacement. Both also hold for the ``pending`` directory. If the nodes hold a next directory that is
     unknown, every revocation of a member's last key is deferred.
     """
     listed = {item.key_id for item in directory.revoked}
@@ -107,9 +107,12 @@ def plan_revocations(
         key_id = request.entry.key_id
         if key_id in revoked or key_id not in world_key_ids:
             continue
+        if is_next_unknown and key_id not in trusted and not request.forced:
+            continue  # no node accepts the key now, but the unknown directory may depend on it
         problem = ""
-        if not request.forced and key_id in governance_ids and not is_shared(directory):
-            problem = _explain_governance_loss(directory, key_id, revoked)
+        if not request.forced and not is_shared(directory):
+            problems = (_explain_governance_loss(item, key_id, revoked) for item in directories)
+            problem = next(filter(None, problems), "")
         if len(sign) >= capacity:
             refused[key_id] = f"the limit of {limit} revoked keys has been reached; {_ROTATE_INSTEAD}"
         elif problem:

@@ -19,6 +19,7 @@ from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import find_member, is_quorum
+from agentworld_core.planning.member_changes import is_heard
 from agentworld_core.planning.rollout import RolloutNode, RolloutStep, next_step, wait_for_other_parties
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
@@ -148,10 +149,11 @@ class _Rollout:
             changing_deployments += deferred_images  # the next reconcile applies them, now that we have the turn
         follower_wait = self._describe_rolling_followers(changing_deployments)
 
-        replaceable = self._causes_of_outage(candidates) or candidates
-        step = next_step(replaceable, strategy, now_ms=scope.now_ms, followers=follower_wait)
+        causes = self._causes_of_outage(candidates)
+        step = next_step(causes or candidates, strategy, now_ms=scope.now_ms, followers=follower_wait)
         if step is not None:
-            if step.replace and not any(node.name in self._nodes.statuses for node in self._validators):
+            is_any_responding = causes or any(node.name in self._nodes.statuses for node in self._validators)
+            if step.replace and not is_any_responding:
                 step = RolloutStep(wait_reason="no validator is responding")
         elif hold is not None and (deferred_edits or deferred_images):
             step = hold
@@ -172,10 +174,14 @@ class _Rollout:
 
         The others only wait for their votes, so a rollout that waited for the others would never end.
         """
+        directory = self._membership.in_force
         if any(node.votes for node in candidates):
             return []
-        stale = [node for node in candidates if node.name in self._nodes.stale_pods]
-        return [node for node in stale if node.outdated and not node.keep_reason]
+        unheard = [*self._nodes.stale_pods]
+        for name, status in self._nodes.statuses.items():
+            if directory is not None and not is_heard(directory, status.node_id, status.peer_id):
+                unheard.append(name)
+        return [node for node in candidates if node.name in unheard and node.outdated and not node.keep_reason]
 
     async def _replace(self, node: NodePlan, pod: Object) -> RolloutStep | None:
         """Delete a validator's outdated pod and return None, or return a step that says why the deletion must wait.

@@ -64,7 +64,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "parties": _party_rows(facts, before.get("parties") or []),
             "selector": ",".join(f"{key}={value}" for key, value in sorted(selector(world.name, "validator").items())),
             "directory": _directory_status(facts, before.get("directory") or {}),
-            "revocations": _revocation_rows(facts),
+            "revocations": _revocation_rows(facts, before.get("revocations") or []),
             "revokedKeys": _revoked_count(facts, before),
             "undeclaredModules": [*facts.undeclared_modules],
             "reconcile": _comparison_status(facts, before.get("reconcile") or {}),
@@ -268,13 +268,17 @@ def _revoked_count(facts: WorldFacts, before: Mapping[str, Any]) -> int:
     return max(facts.membership.revoked_count, stored)
 
 
-def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
+def _revocation_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return a row for each revoked key, newest first, with the nodes that have yet to confirm the revocation."""
     rows = []
-    listeners = len(facts.listeners)
+    listeners, applied_before = facts.listeners, {row["keyId"]: row.get("appliedBy") or 0 for row in before}
     newest_first = sorted(facts.membership.statements.items(), key=lambda item: (-item[1].revoked_at_ms, item[0]))
     for key_id, statement in newest_first:
         pending = facts.unconfirmed(key_id)
+        # A node that was added later is not pending, but it counts only once it has answered.
+        others = [name for name in listeners if name not in pending]
+        answering = [name for name in others if name in facts.statuses]
+        applied = min(len(others), max(len(answering), applied_before.get(key_id, 0)))
         rows.append(
             without_empty(
                 {
@@ -282,7 +286,7 @@ def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
                     "reason": statement.reason,
                     "revokedAt": timestamp(statement.revoked_at_ms),
                     "statement": unsigned_id(statement),
-                    "appliedBy": listeners - len(pending),
+                    "appliedBy": applied,
                     "pendingNodes": pending,
                     "stoppedNodes": [name for name in facts.lacking(key_id) if name not in pending],
                 }

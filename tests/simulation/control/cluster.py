@@ -256,7 +256,7 @@ class SimulatedCluster(SimulatedPlane):
                 self.on_reconcile()
 
     async def _reconcile_ledger(self) -> None:
-        context, outcome, height = self.harness.context, self.harness.outcome, self.ledger.height
+        context, outcome = self.harness.context, self.harness.outcome
         access = outcome.ledger
         if access is not None and self.can_commit():
             access, self._holders = dataclasses.replace(access, signers=(*access.signers, *self._holders)), ()
@@ -267,7 +267,7 @@ class SimulatedCluster(SimulatedPlane):
         limits = dict(context.limits)
         if outcome.has_limits:
             await reconcile_limits(context, "default", **options)
-        self.nodes.commit(self.ledger.height - height)
+        self.nodes.height = max(self.nodes.height, self.ledger.height)
         if limits != context.limits:
             self._due_ms = self.now_ms
 

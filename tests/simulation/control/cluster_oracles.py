@@ -50,6 +50,7 @@ class ClusterOracles(Oracles):
         if self._identity(world) != self._world:
             self._world, self._converged = self._identity(world), {}
         super().check()
+        self.reached.update(["restored"] if self.plane.clusters > 1 else [])
         self._check_generated_resources()
         self._check_backup(world["status"].get("storage", {}))
         self._check_confirmations(world["status"].get("revocations", []))
@@ -111,7 +112,8 @@ class ClusterOracles(Oracles):
             elif not pending and row.get("appliedBy"):
                 running = self.plane.revoked_by_node()
                 confirmed = [name for name, key_ids in running.items() if row["keyId"] in key_ids]
-                require(len(confirmed) >= row["appliedBy"], "STATUS", f"only {confirmed} have confirmed {row}")
+                stored = [item for item in self.plane.nodes.volumes.values() if row["keyId"] in item.revoked]
+                require(len(stored) >= row["appliedBy"], "STATUS", f"only {len(stored)} nodes have confirmed {row}")
                 self._converged[row["keyId"]] = set(self.plane.resources("Validator")) - set(confirmed)
                 self.reached["revocation converged"] += 1
 

@@ -21,6 +21,8 @@ SIMULATED_CLUSTER, MACHINE, REAL_CLUSTER = "simulated cluster", "machine", "real
 _ALL = (SIMULATED_CLUSTER, MACHINE, REAL_CLUSTER)
 _CLUSTERS, _SIMULATED = (SIMULATED_CLUSTER, REAL_CLUSTER), (SIMULATED_CLUSTER, MACHINE)
 
+_PENDING_REASONS = ("DirectoryPending", "SignaturesMissing")
+
 BAD_TAG = "missing"
 BACKUP_KEYS = [pyrage.x25519.Identity.generate() for _ in range(2)]
 STORE = {"bucket": "worlds", "endpoint": "http://127.0.0.1:9", "secretRef": {"name": "s3"}}
@@ -64,8 +66,9 @@ def draw_steps(rng: random.Random, plane: str, *, bursts: int = 4) -> list[Step]
     steps += [("settle", 1)] if steps else []
     for _ in range(bursts):
         for name in rng.choices(names, weights, k=rng.choice([2, 3, 4])):
-            steps += [(name, rng.randrange(10_000)), ("wait", rng.choice([0, 1, 2, 3, 5, 8]))]
-            if rng.random() < 0.2:
+            wait = ("wait-for-directory", 12) if rng.random() < 0.3 else ("wait", rng.choice([0, 1, 2, 3, 5, 8]))
+            steps += [(name, rng.randrange(10_000)), wait]
+            if rng.random() < (0.2 if wait[0] == "wait" else 0.5):
                 steps += [("undo", 0), ("wait", rng.choice([0, 1, 3]))]
         steps.append(("settle", rng.randrange(2)))
     return [step for step in steps if step != ("wait", 0)]
@@ -73,8 +76,15 @@ def draw_steps(rng: random.Random, plane: str, *, bursts: int = 4) -> list[Step]
 
 async def run_step(user: User, step: Step) -> None:
     name, number = step
+    if name not in EDITS:
+        user.notes.append(f"{name} {number}")
     if name == "wait":
         await user.plane.wait(number)
+    elif name == "wait-for-directory":
+        for _ in range(number):
+            if user.plane.condition(WORLD, "DirectoryConverged").get("reason") in _PENDING_REASONS:
+                break
+            await user.plane.wait(1)
     elif name == "settle":
         await user.plane.settle(sign=user.sign if number else None)
     else:

@@ -37,6 +37,8 @@ def complaints(plane: ControlPlane) -> Iterator[tuple[Key, str]]:
 def follow_remedy(user: User) -> str | None:
     """Carry out the first known remedy in the statuses that changes anything, and return its phrase."""
     texts = list(complaints(user.plane))
+    # A held rollout is no fault, but it can be the cause of one.
+    texts += [(WORLD, user.plane.condition(WORLD, "Progressing").get("message", ""))] if texts else []
     for phrase, remedy in REMEDIES.items():
         for key, text in texts:
             for match in re.finditer(phrase, text):
@@ -169,6 +171,11 @@ def _bring_back(user: User, name: str) -> None:
         user.commit({key: next(commit[key] for commit in [user.git, *reversed(user.commits)] if key in commit)})
     if _spec(user, key).get("suspend") or _spec(user, key).get("drain"):
         user.edit(key, {"suspend": None, "drain": None})
+
+
+@remedy(r"a rolling update is pending for .*updateStrategy")
+def release_rollout(user: User, _key: Key, _match: re.Match[str]) -> None:
+    user.edit(WORLD, {"updateStrategy": None})
 
 
 @remedy(r"ApprovalPending.*?approval")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 import logging
 import os
@@ -11,7 +12,8 @@ import secrets
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +33,8 @@ from tests.simulation.control.remedies import complaints, follow_remedy
 from tests.simulation.control.user import WORLD, User
 from tests.simulation.kernel import Violation
 from tests.unit.operator.slow_nodes import Delays
+
+Script = Callable[[User], Awaitable[None]]
 
 MAX_REMEDIES = 25
 _DAY_MS = 86_400_000
@@ -54,7 +58,22 @@ def steps_of(seed: int) -> list[Step]:
 
 def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, steps: Sequence[Step] | None = None) -> Outcome:
     """Run the steps of a seed, or other steps in the world of that seed. ``trace`` adds the statuses to the history."""
-    rng = random.Random(f"{seed}/world")
+
+    async def script(user: User) -> None:
+        for step in steps_of(seed) if steps is None else steps:
+            await run_step(user, step)
+            reached[f"edit {step[0]}"] += 1
+
+    rng, reached = random.Random(f"{seed}/world"), Counter[str]()
+    delays = None if plane_of(seed) == MACHINE else Delays(*(rng.choice([0, 1, 1, 3]) for _ in range(5)))
+    outcome = play(script, replicas=rng.choice([1, 3, 4, 4, 4, 5]), delays=delays, seed=seed, bug=bug, trace=trace)
+    return dataclasses.replace(outcome, reached=outcome.reached + reached)
+
+
+def play(
+    script: Script, *, replicas: int, delays: Delays | None, seed: int = 0, bug: Bug | None = None, trace: int = 0
+) -> Outcome:
+    """Start a World, let a script edit it, and check the oracles. Without ``delays``, it runs on one machine."""
     with ExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         stack.callback(logging.disable, logging.root.manager.disable)
@@ -63,13 +82,13 @@ def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, steps: Sequen
         patch.setattr(Ed25519Signer, "from_pem", staticmethod(functools.cache(Ed25519Signer.from_pem)))
         if bug is not None:
             bug.patch(patch)
-        if plane_of(seed) == MACHINE:
+        if delays is None:
             plane = SimulatedMachine(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY)), "aurora"))
         else:
-            plane = SimulatedCluster(patch, Delays(*(rng.choice([0, 1, 1, 3]) for _ in range(5))))
+            plane = SimulatedCluster(patch, delays)
         patch.setattr(time, "time_ns", lambda: plane.now_ms * 1_000_000)
         run = _Run(plane, seed, trace=trace)
-        violation = asyncio.run(run.play(rng.choice([1, 3, 4, 4, 4, 5]), steps_of(seed) if steps is None else steps))
+        violation = asyncio.run(run.play(replicas, script))
     lines = [*run.user.notes, *(f"  {' '.join(key)}: {text}" for key, text in complaints(plane) if violation)]
     return Outcome(
         seed=seed,
@@ -94,16 +113,12 @@ class _Run:
             self.user.notes.append(f"    step {self.plane.steps}, epoch {len(self.plane.chain)}: {texts[:1]}")
         self.oracles.check()
 
-    async def play(self, replicas: int, steps: Sequence[Step]) -> Violation | None:
+    async def play(self, replicas: int, script: Script) -> Violation | None:
         try:
             self.plane.prepare()
             self.user.commit({WORLD: {"validators": {"replicas": replicas}}})
             await self.plane.settle()
-            for step in steps:
-                self.user.notes += [f"wait {step[1]} steps"] if step[0] == "wait" else []
-                self.user.notes += ["wait until nothing changes"] if step[0] == "settle" else []
-                await run_step(self.user, step)
-                self.oracles.reached[f"edit {step[0]}"] += 1
+            await script(self.user)
             await self._converge()
             await self._stay_quiet()
         except Violation as violation:

@@ -283,7 +283,7 @@ def _with_defaults(obj: Object) -> Object:
         obj["spec"].setdefault("replicas", 1)
     if obj["kind"] == "Service" and obj["spec"].get("type") == "NodePort":
         for port in obj["spec"]["ports"]:
-            port["nodePort"] = 30_000 + port["port"] % 1_000
+            port.setdefault("nodePort", 30_000 + port["port"] % 1_000)
     return obj
 
 

@@ -181,6 +181,8 @@ class FakePoller(StatusPoller):
             peer_id=peer_id_of(self._home.identity(config.node_id).public_key),
             genesis_hash=genesis,
             rules=MAX_PROTOCOL_VERSION,
+            roles=config.roles,
+            storage_checked=True,
             head=Head(height=10 * chain.current.epoch),
             sync_state=IN_SYNC if in_sync else LAGGING,
             directory=Epoch(epoch=chain.current.epoch),

@@ -1,0 +1,106 @@
+"""The operator and the supervisor survive random sequences of edits, and the simulator can tell if they do not."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.chart.crd import FILES, schema
+from tests.effort import few_of
+from tests.simulation.control.bugs import BUGS, SIMULATOR
+from tests.simulation.control.edits import EDITS
+from tests.simulation.control.fields import EXCLUDED
+from tests.simulation.control.runner import Bug, shrink, simulate
+from tests.simulation.hash_seeds import outputs_by_hash_seed
+
+SEARCH_SECONDS = 120
+REACHED = (
+    "agent key ready",
+    "backup complete",
+    "directory pending",
+    "module ready",
+    "remedy followed",
+    "resource generated again",
+    "restored",
+    "revocation converged",
+    *(f"edit {name}" for name in EDITS),
+)
+
+
+def check_seed(seed: int) -> Counter[str]:
+    run = simulate(seed)
+    if run.violation is not None:
+        command = f"{SIMULATOR.repeat_command(seed)} SHRINK=1"
+        pytest.fail("\n".join([run.violation, *run.lines, command]), pytrace=False)
+    return run.reached
+
+
+def fields_in(node: dict[str, Any], path: str) -> Iterator[str]:
+    """Yield the paths of the fields in a schema. The operator passes an affinity on unchanged, so it counts as one."""
+    if "properties" not in node or path.endswith("affinity"):
+        yield path
+        return
+    for name, child in node["properties"].items():
+        yield from fields_in(child, f"{path}{'' if path.endswith(' ') else '.'}{name}")
+
+
+@pytest.mark.quick
+def test_every_field_is_drawn_or_excluded_with_a_reason() -> None:
+    fields = [path for kind in FILES for path in fields_in(schema(kind)["properties"]["spec"], f"{kind} ")]
+    drawn = {path for item in EDITS.values() for path in item.paths}
+    excluded = {path: [item for item in fields if f"{item}.".startswith(f"{path}.")] for path in EXCLUDED}
+    missing = set(fields).difference(drawn, *excluded.values())
+    assert not missing, "give these fields a value in tests/simulation/control/fields.py, or exclude them there"
+    assert [path for path, covered in excluded.items() if not covered or drawn.intersection(covered)] == []
+
+
+@pytest.mark.slow
+def test_new_sequences_of_edits_violate_no_oracle(request: pytest.FixtureRequest) -> None:
+    """CI passes its commit, so each commit searches seeds of its own, and the same commit repeats its seeds."""
+    first = int((request.config.getoption("--rotate") or "0")[:8], 16)
+    deadline = time.monotonic() + SEARCH_SECONDS
+    for seed in itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.count(first)):
+        check_seed(seed)
+
+
+@pytest.mark.long
+def test_every_edit_and_rare_state_is_reached() -> None:
+    reached: Counter[str] = Counter()
+    for seed in range(100):
+        reached += check_seed(seed)
+        if all(name in reached for name in REACHED):
+            return
+    pytest.fail(f"never reached: {[name for name in REACHED if name not in reached]}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.slug)
+def test_planted_bug_is_detected(bug: Bug) -> None:
+    seeds, last = SIMULATOR.search(bug)
+    assert seeds, f"{SIMULATOR.budget} seeds do not find a control plane that {bug.name}; last: {last.violation}"
+
+
+@pytest.mark.long
+def test_a_failure_shrinks_to_a_few_steps() -> None:
+    _, found = SIMULATOR.search(BUGS[0])
+    steps, outcome = shrink(found.seed, BUGS[0])
+    assert outcome.invariant == "KEYS"
+    assert len(steps) <= 6, steps
+
+
+def test_every_bug_can_be_planted() -> None:
+    for bug in BUGS:
+        with pytest.MonkeyPatch.context() as patch:
+            bug.patch(patch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", few_of((0, 4), some=1))
+def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
+    code = f"from tests.simulation.control.runner import simulate; print(simulate({seed}).digest)"
+    assert len(outputs_by_hash_seed(code)) == 1

@@ -1,0 +1,280 @@
+"""Sequences of edits that have broken a world. They run under all oracles, because random seeds reach some rarely."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from agentworld_core.ids import peer_id_of
+from agentworld_core.membership.directory import find_member
+from tests.simulation.control.edits import run_step
+from tests.simulation.control.remedies import complaints
+from tests.simulation.control.runner import Script, play
+from tests.simulation.control.user import NAME, WORLD, User
+from tests.unit.operator.slow_nodes import Delays
+
+pytestmark = pytest.mark.slow
+
+SLOW_BLOCKS = Delays(block=3)
+on_both = pytest.mark.parametrize("delays", [SLOW_BLOCKS, None], ids=["operator", "supervisor"])
+VALIDATOR, KEY = ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")
+
+
+def check(script: Script, replicas: int = 4, delays: Delays | None = SLOW_BLOCKS) -> None:
+    outcome = play(script, replicas=replicas, delays=delays)
+    assert outcome.violation is None, "\n".join(outcome.lines)
+
+
+def scale(user: User, replicas: int) -> None:
+    user.edit(WORLD, {"validators": {"replicas": replicas}})
+
+
+def revoke(user: User, name: str) -> str:
+    key_id = user.plane.resources("MembershipKey")[name]["status"]["keys"][-1]["keyId"]
+    user.edit(("MembershipKey", name), {"revoked": [{"keyId": key_id, "reason": "leaked"}]})
+    return key_id
+
+
+def replace_identity(user: User) -> str:
+    signer = user.generate_key()
+    name = f"identity-{len(user.signers)}"
+    user.plane.store("Secret", name, {"identity.pem": signer.pem().decode()})
+    user.edit(VALIDATOR, {"identity": {"secretRef": {"name": name}}})
+    return peer_id_of(signer.public_key)
+
+
+async def until_pending(user: User) -> None:
+    await run_step(user, ("wait-for-directory", 30))
+    assert user.plane.successors() or user.plane.drafts()
+
+
+async def go_offline(user: User) -> None:
+    await run_step(user, ("go-offline", 1))
+    await user.plane.settle(sign=user.sign)
+
+
+def status(user: User) -> dict[str, Any]:
+    return user.plane.resources("World")[NAME]["status"]
+
+
+def texts(user: User) -> str:
+    return " ".join(text for key, text in complaints(user.plane) if key == WORLD)
+
+
+@on_both
+def test_scale_up_that_is_taken_back_while_its_directory_is_pending(delays: Delays | None) -> None:
+    async def script(user: User) -> None:
+        scale(user, 7)
+        await until_pending(user)
+        scale(user, 4)
+
+    check(script, delays=delays)
+
+
+@on_both
+def test_outdated_draft_is_not_offered_for_signing(delays: Delays | None) -> None:
+    async def script(user: User) -> None:
+        await go_offline(user)
+        for replicas, is_outdated in ((7, False), (4, True), (7, False), (4, True)):
+            scale(user, replicas)
+            await user.plane.settle()
+            assert ("Do not sign it" in texts(user), "governance sign" in texts(user)) == (is_outdated, not is_outdated)
+
+    check(script, delays=delays)
+
+
+@on_both
+def test_replicas_that_never_joined_leave_no_data(delays: Delays | None) -> None:
+    async def script(user: User) -> None:
+        user.plane.set_away([f"aurora-{number}" for number in range(4, 9)])
+        scale(user, 9)
+        await user.plane.settle()
+        if delays is None:
+            data = user.plane.machine.home.node_folder("aurora-8") / "data"
+            data.mkdir(exist_ok=True)
+            (data / "world.sqlite").touch()
+        scale(user, 4)
+        await user.plane.settle()
+        if delays is None:
+            assert not (data / "world.sqlite").exists()
+        else:
+            assert len(user.plane.resources("PersistentVolumeClaim")) == 4
+
+    check(script, delays=delays)
+
+
+@on_both
+@pytest.mark.parametrize("is_pending", [False, True])
+def test_revocation_beside_a_scale_down_keeps_the_quorum(delays: Delays | None, is_pending: bool) -> None:
+    async def script(user: User) -> None:
+        scale(user, 3)
+        if is_pending:
+            await until_pending(user)
+        revoke(user, "aurora-1")
+
+    check(script, delays=delays)
+
+
+@on_both
+def test_governance_key_that_only_the_pending_directory_trusts_is_not_revoked(delays: Delays | None) -> None:
+    async def script(user: User) -> None:
+        user.edit(("MembershipKey", "aurora-governance"), {"generation": 2})
+        await until_pending(user)
+        key_id = revoke(user, "aurora-governance")
+        await user.plane.settle()
+        assert all(key_id not in revoked for revoked in user.plane.revoked_by_node().values())
+
+    check(script, delays=delays)
+
+
+@on_both
+def test_default_governance_key_signs_its_replacement_and_does_not_return(delays: Delays | None) -> None:
+    async def script(user: User) -> None:
+        first = user.plane.chain[-1].governance
+        key = {("MembershipKey", "ops"): {"world": NAME, "purpose": "Governance"}}
+        user.commit({**key, WORLD: {"governance": {"keys": ["ops"]}}})
+        await user.plane.settle()
+        second = user.plane.chain[-1].governance
+        user.undo()
+        await user.plane.settle()
+        assert len({first, second, user.plane.chain[-1].governance}) == 3
+
+    check(script, 1, delays)
+
+
+def test_revocation_survives_the_pruning_of_its_membership_key_before_it_is_signed() -> None:
+    async def script(user: User) -> None:
+        own = ("MembershipKey", "aurora-0-own")
+        user.commit({own: {"world": NAME, "validator": "aurora-0"}})
+        await user.plane.settle()
+        user.edit(WORLD, {"hibernated": True})
+        await user.plane.settle()
+        key_id = revoke(user, own[1])
+        await user.plane.settle()
+        user.commit({own: None})
+        await user.plane.settle()
+        user.edit(WORLD, {"hibernated": None})
+        await user.plane.settle()
+        assert [row["keyId"] for row in status(user)["revocations"]] == [key_id]
+
+    check(script)
+
+
+@pytest.mark.parametrize("loss", ["delete", "recover-deleted", "restore"])
+def test_patches_survive(loss: str) -> None:
+    async def script(user: User) -> None:
+        await run_step(user, ("back-up", 0))
+        identity = replace_identity(user)
+        user.edit(KEY, {"rotation": {"interval": "720h"}})
+        await user.plane.settle()
+        uid = user.plane.resources("Validator")["aurora-0"]["metadata"]["uid"]
+        if loss == "delete":
+            user.delete(VALIDATOR)
+            user.delete(KEY)
+        else:
+            await run_step(user, (loss, 1))
+        await user.plane.settle()
+        assert user.plane.clusters == 2 or user.plane.resources("Validator")["aurora-0"]["metadata"]["uid"] != uid
+        assert find_member(user.plane.chain[-1], "aurora-0").peer_id == identity
+        assert "nextRotationTime" in user.plane.resources("MembershipKey")["aurora-0"]["status"]
+
+    check(script)
+
+
+@pytest.mark.parametrize("write", range(1, 5))
+def test_patches_survive_a_kill_while_their_validator_is_generated_again(write: int) -> None:
+    async def script(user: User) -> None:
+        user.edit(VALIDATOR, {"weight": 2})
+        await user.plane.settle()
+        user.delete(VALIDATOR)
+        user.plane.kill_at_write(write, before=False)
+        await user.plane.settle()
+        assert user.plane.resources("Validator")["aurora-0"]["spec"]["weight"] == 2
+
+    check(script, 1)
+
+
+def test_removing_the_reference_to_a_new_identity_does_not_bring_the_leaked_one_back() -> None:
+    async def script(user: User) -> None:
+        replace_identity(user)
+        await user.plane.settle()
+        user.undo()
+        await user.plane.settle()
+        assert len({directory.members[0].peer_id for directory in user.plane.chain}) == 3
+
+    check(script)
+
+
+def test_identity_that_the_quorum_cannot_accept_can_be_taken_back() -> None:
+    async def script(user: User) -> None:
+        replace_identity(user)
+        await user.plane.settle()
+        user.plane.delete_pod("aurora-0")
+        await user.plane.settle()
+        assert not user.plane.can_commit()
+
+    check(script, 3)
+
+
+def test_revocation_does_not_count_on_a_validator_whose_identity_is_not_accepted_yet() -> None:
+    async def script(user: User) -> None:
+        replace_identity(user)
+        user.plane.delete_pod("aurora-0")
+        await user.plane.wait(1)
+        while not (node := user.plane.nodes.nodes.get("aurora-0")) or not node.synced:
+            await user.plane.wait(1)
+        revoke(user, "aurora-1")
+
+    check(script)
+
+
+def test_validator_that_was_suspended_during_a_revocation_must_confirm_it() -> None:
+    async def script(user: User) -> None:
+        user.edit(VALIDATOR, {"suspend": True})
+        await user.plane.settle()
+        revoke(user, "aurora-1")
+        await user.plane.settle()
+        user.plane.set_away(["aurora-0", "aurora-2"])
+        user.edit(VALIDATOR, {"suspend": None})
+        await user.plane.settle()
+        assert status(user)["revocations"][0]["pendingNodes"] == ["aurora-0"]
+
+    check(script, 7)
+
+
+def test_supervisor_keeps_confirmations_across_a_restart() -> None:
+    async def script(user: User) -> None:
+        revoke(user, "aurora-1")
+        await user.plane.settle()
+        user.plane.set_away(["aurora-2"])
+        user.plane.restart()
+        await user.plane.settle()
+        assert user.plane.condition(WORLD, "RevocationsConverged")["status"] == "True"
+
+    check(script, delays=None)
+
+
+@pytest.mark.parametrize("stop", ["paused", "hibernated", None])
+def test_status_forgets_the_former_bucket(stop: str | None) -> None:
+    async def script(user: User) -> None:
+        await run_step(user, ("back-up", 0))
+        user.plane.nodes.commit(5)
+        await user.plane.settle()
+        assert status(user)["storage"]["bucketComplete"]
+        user.edit(WORLD, {"storage": {"objectStore": {"prefix": "second"}}} | ({stop: True} if stop else {}))
+        await user.plane.wait(1)
+        storage = status(user)["storage"]
+        assert (storage["bucketComplete"], storage["bucketHeight"], "bucketTime" in storage) == (False, 0, False)
+        assert stop or user.plane.condition(WORLD, "Reconciling")["reason"] == "NodesPending"
+
+    check(script, 1)
+
+
+def test_drained_validator_finishes() -> None:
+    async def script(user: User) -> None:
+        user.edit(VALIDATOR, {"drain": True})
+        await user.plane.settle()
+        assert user.plane.condition(VALIDATOR, "Reconciling")["reason"] == "ValidatorLeft"
+
+    check(script)
