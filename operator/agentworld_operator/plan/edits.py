@@ -2,7 +2,8 @@
 
 The manual sets rotation schedules, revocations and network identities with ``kubectl patch`` on generated resources.
 These are in no manifest, and the resources are deleted with their World. Each edited resource therefore has a
-ConfigMap, which is retained like the keys, and from which the resource is generated again.
+record, which is retained like the keys, and from which the resource is generated again. It is a Secret, because anyone
+who can write it can revoke a key or remove a validator.
 
 A revocation is permanent from the moment at which the operator accepts it, but it can be signed only while the nodes
 run and the key holders cooperate. Until then it is recorded for every MembershipKey, also for one with a manifest.
@@ -23,7 +24,7 @@ from agentworld_core.manifests.member_specs import RevokedSpec
 from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Metadata, Validator, World
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world
 from agentworld_operator.decoding import decode_json
-from agentworld_operator.resources.objects import COMPONENT_LABEL, EDITS_COMPONENT, Object, label, metadata, name_of
+from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, data_of, label, metadata, name_of, to_base64
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +34,7 @@ _EDITABLE_FIELDS = {
     "Validator": ("weight", "roles", "identity", "suspend", "drain"),
     "MembershipKey": ("generation", "rotation", "secretRef", "publicKey", "revoked"),
 }
+_COMPONENT = "edits"
 _ENTRY = "edits.json"
 
 
@@ -81,29 +83,30 @@ def edited_manifest(resource: Validator | MembershipKey) -> Object:
 
 
 def record_name(world: str, kind: str, name: str) -> str:
-    """Return the name of the ConfigMap with the record of a resource."""
+    """Return the name of the Secret with the record of a resource."""
     return f"{world}.{kind.lower()}.{name}"
 
 
-def record_config_map(world: Metadata, record: EditRecord) -> Object:
-    """Build the ConfigMap that holds a record."""
+def record_secret(world: Metadata, record: EditRecord) -> Object:
+    """Build the Secret that holds a record."""
     document = {**vars(record), "unsigned": [as_manifest(entry) for entry in record.unsigned]}
     return {
         "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": metadata(world, record_name(world.name, record.kind, record.name), component=EDITS_COMPONENT),
-        "data": {_ENTRY: json.dumps(document, sort_keys=True)},
+        "kind": "Secret",
+        "metadata": metadata(world, record_name(world.name, record.kind, record.name), component=_COMPONENT),
+        "type": "Opaque",
+        "data": {_ENTRY: to_base64(json.dumps(document, sort_keys=True).encode())},
     }
 
 
-def read_records(config_maps: Iterable[Object]) -> Records:
-    """Return the records among a World's ConfigMaps. A damaged one is logged and skipped."""
+def read_records(secrets: Iterable[Object]) -> Records:
+    """Return the records among a World's Secrets. A damaged one is logged and skipped."""
     records = {}
-    for config_map in config_maps:
-        if label(config_map, COMPONENT_LABEL) != EDITS_COMPONENT:
+    for secret in secrets:
+        if label(secret, COMPONENT_LABEL) != _COMPONENT:
             continue
         try:
-            document = decode_json(config_map["data"][_ENTRY])
+            document = decode_json(data_of(secret)[_ENTRY])
             record = EditRecord(
                 kind=str(document["kind"]),
                 name=str(document["name"]),
@@ -112,7 +115,7 @@ def read_records(config_maps: Iterable[Object]) -> Records:
                 unsigned=tuple(read_spec(RevokedSpec, entry) for entry in document["unsigned"]),
             )
         except (LookupError, TypeError, ValueError, InvalidField) as error:
-            log.warning("ignoring the damaged ConfigMap %s: %s", name_of(config_map), error)
+            log.warning("ignoring the damaged Secret %s: %s", name_of(secret), error)
         else:
             records[record.kind, record.name] = record
     return records

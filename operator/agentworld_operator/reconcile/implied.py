@@ -13,7 +13,7 @@ from agentworld_control.membership import MembershipResult
 from agentworld_core.manifests.fields import changed_fields
 from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.planning.topology import VALIDATOR_LABEL
-from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_config_map, record_name
+from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_secret, record_name
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.reconcile.scope import WorldScope
@@ -27,7 +27,7 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
     decides their values.
     """
     overruled: list[str] = []
-    records = read_records(scope.applier.owned("ConfigMap").values())
+    records = read_records(scope.applier.owned("Secret").values())
     for planned in scope.topology.implied:
         if isinstance(planned, MembershipKey):
             await scope.applier.ensure(implied_manifest(scope.world.metadata, _with_stored_generation(scope, planned)))
@@ -67,7 +67,7 @@ def edits_to_keep(scope: WorldScope, resource: Validator | MembershipKey) -> dic
 async def record_edits(scope: WorldScope, membership: MembershipResult) -> None:
     """Bring the records up to date. This is done even for a paused World, whose resources may be deleted too."""
     applier, topology = scope.applier, scope.topology
-    records = dict(read_records(applier.owned("ConfigMap").values()))
+    records = dict(read_records(applier.owned("Secret").values()))
     keys = [key for key in topology.keys if key.name not in topology.former_keys]
     planned: list[Validator | MembershipKey] = [*topology.validators, *keys]
     updated = [_build_record(scope, item, membership, records.pop(_key_of(item), None)) for item in planned]
@@ -80,8 +80,8 @@ async def record_edits(scope: WorldScope, membership: MembershipResult) -> None:
         updated.append(dataclasses.replace(record, fields=fields, unsigned=() if has_holder else record.unsigned))
     for record in updated:
         if not record.is_empty:
-            await applier.ensure(record_config_map(scope.world.metadata, record))
-        elif live := applier.get_owned("ConfigMap", record_name(scope.world.name, record.kind, record.name)):
+            await applier.ensure(record_secret(scope.world.metadata, record))
+        elif live := applier.get_owned("Secret", record_name(scope.world.name, record.kind, record.name)):
             await applier.delete(live)
 
 

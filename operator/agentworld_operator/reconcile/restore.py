@@ -24,7 +24,7 @@ from agentworld_core.manifests.resources import MembershipKey, Validator, parse_
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
-from agentworld_operator.plan.edits import EditRecord, edited_fields, record_config_map
+from agentworld_operator.plan.edits import EditRecord, edited_fields, record_secret
 from agentworld_operator.plan.keys import SPEC_GENERATION
 from agentworld_operator.plan.sinks import Reference
 from agentworld_operator.reconcile.adoption import BUCKET_RETRY_SECONDS, AdoptionResult
@@ -166,7 +166,7 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
     for resource in map(parse_manifest, filter(is_generated, handoff.kept.manifests)):
         if isinstance(resource, Validator | MembershipKey) and (fields := edited_fields(resource)):
             record = EditRecord(kind=type(resource).__name__, name=resource.name, fields=fields)
-            await applier.create(record_config_map(world.metadata, record))
+            await applier.create(record_secret(world.metadata, record))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
     genesis["metadata"]["annotations"][INSTANCE] = RESTORED

@@ -134,7 +134,7 @@ def _plan_scope(context: Context, snapshot: ApiSnapshot, applier: Applier) -> Wo
     assert world is not None
     if not declares_gateway_count(snapshot.raw_world):
         world = with_gateway_count(world, applier.get_owned("Deployment", objects.follower_name(world.name, "gateway")))
-    records = read_records(applier.owned("ConfigMap").values())
+    records = read_records(applier.owned("Secret").values())
     topology = plan_with_records(world, snapshot.validators, snapshot.keys, records=records)
     topology = with_former_governance(topology, find_governance_names(context, applier, world.name))
     topology = with_addresses(topology, applier.owned("Service"))

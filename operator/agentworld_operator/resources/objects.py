@@ -63,7 +63,6 @@ MOUNTS_REVISION = "agentworld.dev/mounts-revision"
 ACCESS_REVISION = "agentworld.dev/access-revision"
 # The component of the Secrets with the access file and the internal key.
 ACCESS_COMPONENT = "access"
-EDITS_COMPONENT = "edits"
 # Annotation on a validator's pod with the validator's member ID.
 NODE_ID = "agentworld.dev/node-id"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
@@ -191,13 +190,12 @@ def owner_reference(world: Metadata) -> dict[str, Any]:
 def is_irreplaceable(obj: Mapping[str, Any]) -> bool:
     """Return whether an object holds data that the operator cannot recreate.
 
-    That is true of keys, network identities, generated tokens, volumes, the genesis, the documents that governance has
-    signed, and the records of a user's edits.
+    That is true of keys, network identities, generated tokens, the records of a user's edits, volumes, the genesis, and
+    the documents that governance has signed.
     """
     world = label(obj, WORLD_LABEL)
     if obj["kind"] == "ConfigMap":
-        is_record = label(obj, COMPONENT_LABEL) == EDITS_COMPONENT
-        return is_record or name_of(obj) in (genesis_config(world), membership_config(world))
+        return name_of(obj) in (genesis_config(world), membership_config(world))
     if label(obj, COMPONENT_LABEL) == ACCESS_COMPONENT:
         return False
     return obj["kind"] in ("Secret", "PersistentVolumeClaim") and name_of(obj) != sinks_secret(world)

@@ -266,7 +266,7 @@ class ClusterOracles(Oracles):
             return True  # all builds of a World share one ServiceAccount and one NetworkPolicy
         if kind == "Secret" and name.endswith("-seed"):
             return True  # the agents' keys derive from it
-        if labels.get("app.kubernetes.io/component") == "edits":
+        if labels.get("app.kubernetes.io/component") == "edits" and kind == "Secret":
             _, owner_kind, owner = name.split(".")
             return owner in self.plane.resources("Validator" if owner_kind == "validator" else "MembershipKey")
         return kind == "ConfigMap" and name == f"{NAME}-rekey"
