@@ -647,6 +647,11 @@ WORLD_INITIALIZED = "WorldInitialized"
 #: Event: Normal.
 FORMER_WORLD_ADOPTED = "FormerWorldAdopted"
 
+#: A restore has left out a part of the backup, such as settings that governance has not signed.
+#: Action: Follow the message.
+#: Event: Warning.
+RESTORE_WARNING = "RestoreWarning"
+
 #: A different validator is now the leader, which orders the actions.
 #: Event: Normal.
 WRITER_CHANGED = "WriterChanged"

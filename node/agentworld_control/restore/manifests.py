@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from agentworld_client.util.text import listing
 from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_control.restore.unsigned_backup import (
     build_missing_manifests,
@@ -53,7 +54,7 @@ def complete_manifests(
         topology = _plan_topology(declared, added)
     if topology.problems:
         raise topology.problems[0]
-    return added, topology, warnings
+    return added, topology, [*warnings, *_warn_about_unsigned_patches(point, topology)]
 
 
 def is_generated(manifest: Mapping[str, Any]) -> bool:
@@ -63,6 +64,23 @@ def is_generated(manifest: Mapping[str, Any]) -> bool:
 
 def _is_generated(resource: Resource) -> bool:
     return resource.metadata.labels.get(IMPLIED_LABEL) == "true"
+
+
+def _warn_about_unsigned_patches(point: RestorePoint, topology: Topology) -> list[str]:
+    """Name the generated resources whose latest patches are only in a backup that anyone could have written."""
+    signed = point.kept.manifests if point.kept else ()
+    planned: list[Resource] = [*topology.validators, *topology.keys]
+    generated = [(type(item).__name__, item.name) for item in planned if _is_generated(item)]
+    names = []
+    for manifest in point.opened[0].manifests if point.opened else ():
+        match manifest:
+            case {"kind": kind, "metadata": {"name": name}} if (kind, name) in generated and manifest not in signed:
+                names.append(f"{kind} {name}")
+    message = (
+        f"governance has not signed the newest key backup, so its patches of {listing(names)} are not restored. Repeat"
+        " these patches, such as rotation schedules"
+    )
+    return [message] if names else []
 
 
 def _select_saved(

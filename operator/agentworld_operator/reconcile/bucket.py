@@ -82,12 +82,18 @@ That code names the options of the ``agentworld restore`` command, which mean no
 
 
 async def read_restore_point(
-    kube: KubernetesApi, topology: Topology, *, now_ms: int, grants: Sequence[IdentityGrant] = ()
+    kube: KubernetesApi,
+    topology: Topology,
+    *,
+    now_ms: int,
+    grants: Sequence[IdentityGrant] = (),
+    warn: Callable[[str], object] = log.warning,
 ) -> RestoreHandoff | None:
     """Find the restore point that ``spec.restore`` asks for, and return its genesis, keys and height.
 
     Return None if ``ifMissing`` allows a new world, and the buckets have answered that they hold none to restore.
-    Raise an AgentWorldError that names the manifest field to correct, or NotAvailable after a timeout.
+    Raise an AgentWorldError that names the manifest field to correct, or NotAvailable after a timeout. ``warn`` is
+    told what the restore leaves out.
     """
     world = topology.world
     try:
@@ -102,7 +108,7 @@ async def read_restore_point(
                 restore = dataclasses.replace(restore, from_=source_bucket)
             access = await _read_access(kube, world, restore, grants)
             user_keys = await _read_user_keys(kube, topology)
-            return await _RestorePointSearch(topology, restore, access, now_ms).run(user_keys)
+            return await _RestorePointSearch(topology, restore, access, now_ms, warn).run(user_keys)
     except TimeoutError:
         bucket_field = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
         message = f"timed out after {RESTORE_TIMEOUT_SECONDS:g} s while reading the backup"
@@ -161,6 +167,7 @@ class _RestorePointSearch:
     restore: RestoreSpec
     access: _BucketAccess
     now_ms: int
+    warn: Callable[[str], object]
 
     @property
     def world(self) -> World:
@@ -239,7 +246,7 @@ class _RestorePointSearch:
             point=point,
         )
         for warning in plan.warnings:
-            log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, warning)
+            self.warn(warning)
         return plan.build_handoff(None if origin is None else RestoreSpec(from_=origin, height=plan.point.height))
 
 

@@ -13,7 +13,7 @@ from agentworld_control.membership import MembershipResult
 from agentworld_core.manifests.fields import changed_fields
 from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.planning.topology import VALIDATOR_LABEL
-from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_secret, record_name
+from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_name, record_secret
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.reconcile.scope import WorldScope

@@ -32,6 +32,7 @@ from agentworld_operator.reconcile.agent_seeds import KNOWN_SEEDS, restore_agent
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import describe_bucket_error, read_restore_point
 from agentworld_operator.reconcile.declaration import LATEST, declared_hash
+from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.former_worlds import check_before_genesis, has_passed_check
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
@@ -48,6 +49,8 @@ from agentworld_operator.resources.objects import (
 )
 
 log = logging.getLogger(__name__)
+
+_MAX_WARNING_EVENTS = 10
 
 
 async def restore_world(scope: WorldScope) -> AdoptionResult:
@@ -80,9 +83,10 @@ def restore_references(scope: WorldScope) -> list[Reference]:
 
 async def _restore_from_bucket(scope: WorldScope) -> AdoptionResult:
     world, kube = scope.world, scope.context.kube
+    grants, warnings = scope.context.settings.identity_grants, list[str]()
     try:
         handoff = await read_restore_point(
-            kube, scope.topology, now_ms=scope.now_ms, grants=scope.context.settings.identity_grants
+            kube, scope.topology, now_ms=scope.now_ms, grants=grants, warn=warnings.append
         )
         if handoff is None:
             return AdoptionResult()
@@ -98,6 +102,11 @@ async def _restore_from_bucket(scope: WorldScope) -> AdoptionResult:
         return AdoptionResult(
             blocker=(reasons.STARTING, f"recreated from the backup in the bucket: {', '.join(created)}")
         )
+    for warning in warnings:
+        log.warning("%s/%s: %s", world.metadata.namespace, world.name, warning)
+    # Forged objects in the bucket can cause many warnings. Those about the manifests come last.
+    for warning in warnings[-_MAX_WARNING_EVENTS:]:
+        await post_world_event(scope, reasons.RESTORE_WARNING, warning, kind=WARNING)
     if handoff.renewal is not None:
         # The search has generated new validator keys. Store them in a handoff Secret first: if the operator were killed
         # before the genesis exists, it would generate different ones.

@@ -83,7 +83,8 @@ class ClusterOracles(Oracles):
     def _check_generated(self, key: Key, resource: Spec) -> None:
         identity, spec = self._identity(resource), parse_manifest(resource).spec
         former_identity, former = self._accepted.get(key, (identity, spec))
-        if former_identity != identity and resource["metadata"]["generation"] == 1:
+        is_new = former_identity != identity and resource["metadata"]["generation"] == 1
+        if is_new and not (former_identity[0] != identity[0] and self._asks_to_repeat_patches(key)):
             self.reached["resource generated again"] += 1
             for field in _USER_FIELDS[key[0]]:
                 old, new = (getattr(item, field.replace("secretRef", "secret_ref")) for item in (former, spec))
@@ -93,6 +94,13 @@ class ClusterOracles(Oracles):
                 require(is_kept or is_restored_stop, "KEPT", f"{' '.join(key)} had {field} {old}, and now has {new}")
         if self.plane.has_seen(resource) or former_identity != identity:
             self._accepted[key] = identity, spec
+
+    def _asks_to_repeat_patches(self, key: Key) -> bool:
+        """Return whether a restore has said that it omits a patch, which it may do if governance cannot sign."""
+        keys = self.plane.resources("MembershipKey").values()
+        events = [item for item in self.plane.resources("Event").values() if item["reason"] == "RestoreWarning"]
+        is_named = any(" ".join(key) in item["message"] or " more are not" in item["message"] for item in events)
+        return is_named and any(item["spec"].get("publicKey") for item in keys)
 
     def _check_backup(self, storage: Spec) -> None:
         backup = self.plane.nodes.backups.get(prefix_of(self.user.spec) or "", Backup())

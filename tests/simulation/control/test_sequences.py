@@ -278,3 +278,15 @@ def test_drained_validator_finishes() -> None:
         assert user.plane.condition(VALIDATOR, "Reconciling")["reason"] == "ValidatorLeft"
 
     check(script)
+
+
+def test_restore_names_the_patches_that_offline_governance_has_not_signed() -> None:
+    async def script(user: User) -> None:
+        await go_offline(user)
+        await run_step(user, ("back-up", 0))
+        user.edit(KEY, {"rotation": {"interval": "720h"}})
+        await run_step(user, ("restore", 1))
+        events = [item for item in user.plane.resources("Event").values() if item["reason"] == "RestoreWarning"]
+        assert any("its patches of MembershipKey aurora-0 are not restored" in item["message"] for item in events)
+
+    check(script, 1)
