@@ -13,7 +13,7 @@ import zlib
 from typing import Any
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.status import NO_PEER, NodeStatus
+from agentworld_client.status import NO_PEER, NOT_COMPARED, NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import (
     FORKED,
@@ -79,6 +79,7 @@ class SlowNodes(FakeNodes):
         self._ages: dict[Any, int] = {}
         self._counted: set[Any] = set()
         self._files: dict[str, Any] = {}
+        self._has_served: set[str] = set()
         self._uploaded: dict[str, tuple[str | None, int]] = {}
 
     def step(self) -> None:
@@ -136,7 +137,10 @@ class SlowNodes(FakeNodes):
                 volume.revoked.update(known | volume.revoked)
                 del self.claimed_heights[node.node_id]
             node.epoch, node.revoked = volume.epoch, volume.revoked
-        readiness = {} if not self.chain or self._has_quorum_online() else dict.fromkeys(self.nodes, False)
+        apart = [node for node in self.nodes.values() if self._contact_problem(node)]
+        self._has_served |= {node.uid for node in self.nodes.values() if node.synced and node not in apart}
+        # A gateway or an observer that has been ready keeps serving reads without a quorum.
+        readiness = {node.pod: False for node in apart if self._roles(node) or node.uid not in self._has_served}
         self.is_busy = self.is_busy or readiness != self.readiness
         self.readiness = readiness
 
@@ -186,8 +190,20 @@ class SlowNodes(FakeNodes):
         heard = [node.node_id for node, member in members if member is not None and member.peer_id == node.peer_id]
         return is_quorum(current, heard) or any(is_quorum(current, [node.node_id]) for node in nodes)
 
-    def _has_quorum_online(self) -> bool:
-        return self._is_quorum(list(self.nodes.values()))
+    def _contact_problem(self, node: Node) -> str:
+        """Return why a node cannot tell that it is in sync, or "" if it can.
+
+        A node needs a quorum of the newest directory, even of a pending one. It counts itself under any identity, so a
+        validator with a replaced identity can be ready while the others miss its votes.
+        """
+        if not self.chain or [member.member_id for member in self.chain[-1].members] == [node.node_id]:
+            return ""
+        peer_ids = {other.peer_id for other in self.nodes.values() if other is not node}
+        if not peer_ids:
+            return NO_PEER
+        latest = self.pending or self.chain[-1]
+        reached = [item.member_id for item in latest.members if item.peer_id in peer_ids]
+        return "" if is_quorum(latest, {node.node_id, *reached}) else NOT_COMPARED
 
     def _can_commit(self) -> bool:
         able = [node for node in self.nodes.values() if node.synced and self._signing_key(node)]
@@ -214,8 +230,8 @@ class SlowNodes(FakeNodes):
 
     def _status(self, node: Node) -> NodeStatus:
         status = dataclasses.replace(super()._status(node), roles=self._roles(node))
-        if node.synced and not self._has_quorum_online():
-            status = dataclasses.replace(status, sync_state="lagging", sync_reason=NO_PEER)
+        if node.synced and (problem := self._contact_problem(node)):
+            status = dataclasses.replace(status, sync_state="lagging", sync_reason=problem)
         prefix, height = self._uploaded.get(node.uid, (None, 0))
         if prefix is None or prefix != prefix_of(node.settings):
             return status
