@@ -18,6 +18,7 @@ AREAS = {
     "restore": (
         "compat/test_buckets.py",
         "e2e/test_drill.py",
+        "e2e/test_halted_by_scaling.py",
         "e2e/test_restore.py",
         "integration/network/test_instances.py",
         "integration/storage/",
@@ -65,6 +66,7 @@ AREAS = {
         "unit/test_background_tasks.py",
     ),
     "consensus": (
+        "e2e/test_random_edits.py",
         "integration/test_bench.py",
         "integration/test_gateway_memory.py",
         "simulation/",
