@@ -423,8 +423,8 @@ DIRECTORY_REFUSED = "DirectoryRefused"
 #: Action: Ask the key holders to run the command in the message. See docs/operations/key-rotation.md.
 SIGNATURES_MISSING = "SignaturesMissing"
 
-#: A membership directory that waits for offline keys makes a change that the manifests have since taken back.
-#: Action: Do not sign the document, but delete it with the command in the message.
+#: A membership directory that waits for signatures makes a change that the manifests have since taken back.
+#: Action: Do not sign the document, but delete it with the command in the message. A party waits until it expires.
 DRAFT_OUTDATED = "DraftOutdated"
 
 #: Some nodes have not confirmed a new membership directory or a revocation yet.

@@ -413,8 +413,8 @@ def _describe_losses(observed: ObservedWorld) -> str:
         )
     if with_key:
         sentences.append(
-            f"Add {listing(with_key)} to the manifests again, because they were removed before they had left the"
-            " membership directory"
+            f"Add {listing(with_key)} to the manifests again, or raise spec.validators.replicas if they were replicas."
+            " They were removed before they had left the membership directory"
         )
     if suspended := [node.name for node in nodes if observed.is_suspended(node)]:
         sentences.append(f"Set spec.suspend to false for {listing(suspended)}")
@@ -706,15 +706,23 @@ def _describe_pending_directory(pending: Directory) -> str:
 
 
 def _check_drafts(observed: ObservedWorld, kind: str, drafts: Sequence[Draft]) -> Iterator[Condition]:
-    """Yield a finding that asks for the deletion of an outdated draft, and one that asks to sign the others."""
-    pending, unwanted = observed.membership.pending, observed.membership.unwanted_changes
-    outdated = [draft for draft in drafts if unwanted and draft.document == pending]
+    """Yield a finding with the remedy for each outdated draft, and one that asks to sign the others."""
+    unwanted = observed.membership.unwanted_changes
+    outdated = [draft for draft in drafts if draft.file_name in unwanted]
     for draft in outdated:
-        message = (
-            f"{draft.title} no longer matches the manifests, because it {listing(unwanted)}. Do not sign it. Delete"
-            f" it, and a new one is prepared if a change is left: {observed.how_to_discard(draft)}"
+        remedy = (
+            "This party cannot withdraw its signature, so ask the other parties not to sign it. It expires 14 days"
+            " after its creation, and the validators that it adds keep running until then"
+            if draft.is_shared
+            else "Do not sign it. Delete it, and a new one is prepared if a change is left:"
+            f" {observed.how_to_discard(draft)}"
         )
-        yield false(kind, reasons.DRAFT_OUTDATED, message)
+        changes = listing(unwanted[draft.file_name])
+        yield false(
+            kind,
+            reasons.DRAFT_OUTDATED,
+            f"{draft.file_name} no longer matches the manifests, because it {changes}. {remedy}",
+        )
     if others := [draft for draft in drafts if draft not in outdated]:
         yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, others))
 

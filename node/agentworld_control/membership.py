@@ -119,8 +119,8 @@ class Observation:
     archived_key_ids: Collection[str] = ()
     """Likewise, the entries that were archived."""
 
-    generated_identities: Collection[str] = ()
-    """The validators whose stored network identity the backend has generated, and would generate again."""
+    refuses_replaced_identities: bool = False
+    """Whether a network identity that has been replaced is never listed again. The backend must report or renew it."""
 
     log_prefix: str = ""
     """The start of each log line, for a backend that runs several worlds."""
@@ -184,8 +184,11 @@ class MembershipResult:
     has_quorum: bool = False
     """Whether a quorum is in sync. Without one, a directory can wait in the nodes' memory, where no status shows it."""
 
-    unwanted_changes: tuple[str, ...] = ()
-    """The changes in ``pending`` that the manifests no longer ask for, while it still lacks signatures."""
+    unwanted_changes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """For the file name of each outdated draft in ``unsigned``, the changes that the manifests no longer ask for."""
+
+    approved: tuple[Draft, ...] = ()
+    """The changes of members that this party has signed, and that the other parties can still complete."""
 
     delivered: frozenset[tuple[str, str]] = frozenset()
     """The (node name, key ID) pairs of the revocations that nodes have accepted in this reconcile."""
@@ -224,7 +227,7 @@ class MembershipResult:
     @property
     def _known_directories(self) -> list[Directory]:
         """The active directory, and the known ones that can still become active."""
-        candidates = [self.directory, self.pending, *(draft.document for draft in self.unsigned)]
+        candidates = [self.directory, self.pending, *(draft.document for draft in (*self.unsigned, *self.approved))]
         return [item for item in candidates if isinstance(item, Directory)]
 
     def needs_node(self, node_id: str, *, is_running: bool) -> bool:
@@ -417,16 +420,23 @@ class _MembershipReconciler:
         inputs = self._plan_inputs(current, result)
         plan = plan_membership(inputs)
         result = replace(result, plan=plan)
-        if result.pending is not None and collector.binds and collector.waiting(result.pending, result.statements):
-            unwanted = find_unwanted_changes(inputs, result.pending, peer_ids=self._observation.peer_ids)
-            result = replace(result, unwanted_changes=tuple(unwanted))
+        drafts = [draft for draft in external_drafts if draft.lacks()]
+        if collector.binds:
+            drafts = [*filter(None, [result.pending and collector.waiting(result.pending, result.statements)])]
+        unwanted = {
+            draft.file_name: changes
+            for draft in drafts
+            if (changes := find_unwanted_changes(inputs, draft, peer_ids=self._observation.peer_ids))
+        }
+        result = replace(result, unwanted_changes=unwanted, approved=tuple(collector.approved(result.statements)))
+
         # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
         if acting:
             result = await self._apply_plan(current, result, plan, collector)
-            own_file_names = [draft.file_name for draft in result.unsigned]
-            others = [draft for draft in external_drafts if draft.lacks() and draft.file_name not in own_file_names]
-            result = replace(result, unsigned=(*result.unsigned, *others))
-            await collector.keep(result.unsigned, result.statements)
+            result = _with_unsigned(result, [draft for draft in external_drafts if draft.lacks()])
+            await collector.keep(result.unsigned, result.statements, unwanted)
+        else:
+            result = _with_unsigned(result, drafts if collector.binds else ())
         has_unknown_successor = self._has_unknown_successor(current, result.pending, refusal=result.refused_directory)
         return replace(result, has_unknown_successor=has_unknown_successor)
 
@@ -524,8 +534,21 @@ class _MembershipReconciler:
             except InvalidField as error:
                 if is_shared(current) and name in self._topology.governance_keys:
                     error.remedy = _PARTY_NAME_TAKEN_REMEDY.format(party=self._topology.party)
-                errors.append((name, error))
+                    errors.append((name, self._find_party_key_elsewhere(name, trusted[0]) or error))
+                else:
+                    errors.append((name, error))
         return tuple(errors)
+
+    def _find_party_key_elsewhere(self, name: str, key: KeyEntry) -> InvalidField | None:
+        """Return an error if the party's governance key is not lost, but belongs to another MembershipKey."""
+        holder = governance_names(self._backend, self._topology)[0].get(key.key_id, name)
+        if holder == name:
+            return None
+        return InvalidField(
+            f"names {name}, but the party's governance key belongs to {holder}, and a party cannot switch",
+            field="spec.governance.keys",
+            remedy=f"revert that edit. To replace the key, increment spec.generation of {holder}",
+        )
 
     def _find_lost_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
         """Return the MembershipKeys for which the backend has none of the private keys that the directory trusts.
@@ -596,7 +619,7 @@ class _MembershipReconciler:
 
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
         startup, and if the directory changed before the restart, its peers would drop all its messages. The others
-        must also have a quorum, or the directory would wait until the user has taken the change back. A generated
+        must also have a quorum, or the directory would wait until the user has taken the change back. An
         identity that has been replaced is never listed again, because it may have leaked.
         """
         peer_ids = dict(self._observation.peer_ids)
@@ -605,7 +628,7 @@ class _MembershipReconciler:
             member = find_member(current, node.node_id) if current is not None else None
             report, stored = self._reports.get(node.name), peer_ids.get(node.name, "")
             is_running = report is not None and report.peer_id == stored
-            is_replaced = stored in self._history.replaced and node.name in self._observation.generated_identities
+            is_replaced = stored in self._history.replaced and self._observation.refuses_replaced_identities
             if member is not None and (is_replaced or not is_running or not has_quorum):
                 peer_ids[node.name] = member.peer_id
         return peer_ids
@@ -1005,6 +1028,12 @@ class _MembershipReconciler:
             }
             await self._backend.write_key_folder(node, retained, signing_key_id)
         return signing_key_ids
+
+
+def _with_unsigned(result: MembershipResult, drafts: Iterable[Draft]) -> MembershipResult:
+    """Add the drafts that the result does not have yet."""
+    known = [draft.file_name for draft in result.unsigned]
+    return replace(result, unsigned=(*result.unsigned, *(draft for draft in drafts if draft.file_name not in known)))
 
 
 def _needs_new_signatures(statement: Revocation, current: Directory) -> bool:

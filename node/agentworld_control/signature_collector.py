@@ -127,7 +127,13 @@ class SignatureCollector:
             statement = sign(revoked=revoked)
         return self._merge_known_signatures(statement, revoked)
 
-    async def keep(self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation]) -> None:
+    def approved(self, _revoked: Collection[str]) -> list[Draft]:
+        """Return the changes of members that others can complete, even if they cannot take effect in this epoch."""
+        return []
+
+    async def keep(
+        self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation], _outdated: Collection[str]
+    ) -> None:
         """Store these drafts where key holders can sign them, and delete all other stored drafts."""
         await self._backend.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
 
@@ -201,18 +207,24 @@ class PartySignatureCollector(SignatureCollector):
         """Sign the next membership directory as this party's proposal, and return it with all known signatures."""
         return cast("Directory", self._cosigner_with(revoked).propose(unsigned, self._known_drafts).document)
 
-    async def keep(self, waiting: Sequence[Draft], statements: Mapping[str, Revocation]) -> None:
+    def approved(self, revoked: Collection[str]) -> list[Draft]:
+        """Return the changes of members that this party has signed, and that may still take effect."""
+        return self._cosigner_with(revoked).approved_changes([*self._external_drafts, *self._stored_drafts])
+
+    async def keep(
+        self, waiting: Sequence[Draft], statements: Mapping[str, Revocation], outdated: Collection[str]
+    ) -> None:
         """Store the drafts that are ``waiting`` for signatures, and gossip the ones that this party has signed.
 
         The holders of this party's governance key sign the stored drafts. A change of members that they have approved
         stays stored too, because it may have to be signed again on top of a later membership directory. ``statements``
-        are the fully signed revocations, by key ID.
+        are the fully signed revocations, by key ID. The drafts with the file names in ``outdated`` are not gossiped, so
+        that the parties which have not signed them forget them.
         """
         cosigner = self._cosigner_with(statements)
-        await super().keep(
-            [*cosigner.approved_changes([*self._external_drafts, *self._stored_drafts]), *waiting], statements
-        )
-        offered = [draft.document for draft in waiting if cosigner.should_broadcast(draft, self._gossiped)]
+        await super().keep([*self.approved(statements), *waiting], statements, outdated)
+        wanted = [draft for draft in waiting if draft.file_name not in outdated]
+        offered = [draft.document for draft in wanted if cosigner.should_broadcast(draft, self._gossiped)]
         # Nodes accept only one revocation per key. If another party is still collecting signatures for a key that we
         # have a complete revocation for, gossip ours as a draft, so that this party receives the signatures.
         gossiped_key_ids = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]

@@ -246,6 +246,7 @@ async def build_restore_manifests(
         await verify_resumably(source, up_to=height, trusted_genesis=trusted_genesis, progress=progress)
     # The World comes last. If it were applied before the Secret with the restored data, it would start as a new world.
     # The operator generates the resources that a user has only edited, and finds their edits in that Secret.
-    manifests = [item for item in declared.manifests() if not is_generated(item)]
+    saved = [(item["kind"], item["metadata"]["name"]) for item in plan.manifests if is_generated(item)]
+    manifests = [item for item in declared.manifests() if (item["kind"], item["metadata"]["name"]) not in saved]
     manifests.sort(key=lambda item: item["kind"] == "World")
     return [handoff.manifest(declared.world.name), *identity_secrets(declared.validators, plan.keys), *manifests]

@@ -32,11 +32,7 @@ def complete_manifests(
 
     Raise an AgentWorldError if the result is invalid, or describes another world.
     """
-    # The operator passes the resources that it generates too. They have no edits, so the saved ones take their place.
-    saved = point.kept.manifests if point.kept else ()
-    edited = {(item["kind"], item["metadata"]["name"]) for item in saved if is_generated(item)}
-    declared = [item for item in declared if not (_is_generated(item) and (type(item).__name__, item.name) in edited)]
-    added, warnings = _select_saved(saved, declared)
+    added, warnings = _select_saved(point.kept.manifests if point.kept else (), declared)
     # The user's own copy of the keys has no manifests, and so does not show that the world had a key backup.
     is_unsigned = point.kept is None and any(backup.manifests for backup in point.opened)
     if not any(isinstance(item, World) for item in (*declared, *map(parse_manifest, added))):

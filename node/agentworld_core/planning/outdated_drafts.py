@@ -2,6 +2,7 @@
 
 Key holders may take days to sign, and the user may take the edit back meanwhile. The control plane does not replace the
 draft, because a signed copy may already exist elsewhere. It tells the user to delete the draft instead.
+A party of a shared world cannot do even that, because the other parties have the draft with its signature.
 """
 
 from __future__ import annotations
@@ -9,17 +10,34 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from agentworld_core.membership.directory import find_member
-from agentworld_core.messages import Directory
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import members_by_party
+from agentworld_core.messages import Directory, KeyEntry
 from agentworld_core.planning.membership import MembershipInputs
 
 
-def find_unwanted_changes(inputs: MembershipInputs, draft: Directory, *, peer_ids: Mapping[str, str]) -> list[str]:
+def find_unwanted_changes(inputs: MembershipInputs, draft: Draft, *, peer_ids: Mapping[str, str]) -> tuple[str, ...]:
     """Return a phrase for each change in a draft that the manifests do not ask for.
 
     A draft that makes only a part of the requested changes is not outdated, because the next one makes the rest.
     ``peer_ids`` are the stored network identities, by validator name.
     """
-    return [*_member_changes(inputs, draft, peer_ids), *_governance_changes(inputs, draft)]
+    document = draft.document
+    if not isinstance(document, Directory):
+        return ()
+    if not draft.is_shared:
+        return (*_member_changes(inputs, document, peer_ids), *_governance_changes(inputs, document))
+    # Administrators also sign changes that are in no manifest. Only the manifests add a party's own validators.
+    known = {*(node.node_id for node in inputs.topology.members), *(item.member_id for item in inputs.current.members)}
+    own = members_by_party(document).get(inputs.topology.party, ())
+    is_party = inputs.topology.party in members_by_party(inputs.current)
+    is_ours = is_party and any(key.key_id in draft.signer_key_ids for key in _own_governance_keys(inputs))
+    return tuple(f"adds {member.member_id}" for member in own if is_ours and member.member_id not in known)
+
+
+def _own_governance_keys(inputs: MembershipInputs) -> list[KeyEntry]:
+    rings = [inputs.rings[name] for name in inputs.topology.governance_keys if name in inputs.rings]
+    return [key for ring in rings for key in ring.generations]
 
 
 def _member_changes(inputs: MembershipInputs, draft: Directory, peer_ids: Mapping[str, str]) -> Iterator[str]:
@@ -42,6 +60,8 @@ def _member_changes(inputs: MembershipInputs, draft: Directory, peer_ids: Mappin
             yield f"gives {name} a network identity that it does not have"
         if member.weight not in (before and before.weight, node.weight):
             yield f"gives {name} the weight {member.weight}"
+        if member.roles not in (before and before.roles, node.roles):
+            yield f"gives {name} the roles {', '.join(member.roles)}"
 
 
 def _governance_changes(inputs: MembershipInputs, draft: Directory) -> Iterator[str]:

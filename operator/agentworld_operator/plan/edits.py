@@ -34,6 +34,13 @@ _EDITABLE_FIELDS = {
     "Validator": ("weight", "roles", "identity", "suspend", "drain"),
     "MembershipKey": ("generation", "rotation", "secretRef", "publicKey", "revoked"),
 }
+_MANIFEST_MARKS = (
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "argocd.argoproj.io/tracking-id",
+    "kustomize.toolkit.fluxcd.io/name",
+    "meta.helm.sh/release-name",
+)
+"""The annotations and labels that tools leave on a resource to which they have applied a manifest."""
 _COMPONENT = "edits"
 _ENTRY = "edits.json"
 
@@ -69,6 +76,11 @@ def edited_fields(resource: Validator | MembershipKey) -> dict[str, Any]:
         return {}
     editable = _EDITABLE_FIELDS[type(resource).__name__]
     return {name: value for name, value in as_manifest(resource.spec).items() if name in editable}
+
+
+def has_applied_manifest(resource: Validator) -> bool:
+    """Return whether a manifest has been applied over a generated resource, so that a prune may delete it."""
+    return any(mark in resource.metadata.annotations or mark in resource.metadata.labels for mark in _MANIFEST_MARKS)
 
 
 def edited_manifest(resource: Validator | MembershipKey) -> Object:

@@ -24,7 +24,7 @@ from agentworld_control.restore.restore_point import RestorePoint, find_restore_
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry
-from agentworld_core.manifests.resources import World
+from agentworld_core.manifests.resources import Resource, World
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
@@ -235,9 +235,11 @@ class _RestorePointSearch:
         if self.restore.identity_ref is not None:
             secret = self.access.secrets[SecretEntry(**vars(self.restore.identity_ref))]
             identity = decode_text(secret, field=_IDENTITY_FIELD)
+        # A resource that has yet to be generated has no UID. It must not replace the patched one in the backup.
+        planned: list[Resource] = [*self.topology.validators, *self.topology.keys]
         plan = await plan_restore(
             source,
-            [self.world, *self.topology.validators, *self.topology.keys],
+            [self.world, *(item for item in planned if item.metadata.uid or item not in self.topology.implied)],
             height=height,
             identity=identity,
             now_ms=self.now_ms,

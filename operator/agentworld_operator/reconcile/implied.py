@@ -13,7 +13,14 @@ from agentworld_control.membership import MembershipResult
 from agentworld_core.manifests.fields import changed_fields
 from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.planning.topology import VALIDATOR_LABEL
-from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_name, record_secret
+from agentworld_operator.plan.edits import (
+    EditRecord,
+    edited_fields,
+    has_applied_manifest,
+    read_records,
+    record_name,
+    record_secret,
+)
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.reconcile.scope import WorldScope
@@ -98,6 +105,11 @@ def _build_record(
         requested = [entry for entry in resource.spec.revoked if entry.key_id not in membership.revocations.unknown]
         unsigned = tuple(entry for entry in requested if not membership.is_revoked(entry.key_id))
         return dataclasses.replace(record, unsigned=unsigned)
+    if has_applied_manifest(resource):
+        # Pruning the manifest must take its settings back. Only the identity stays, because the former one is gone.
+        record = dataclasses.replace(
+            record, fields={name: value for name, value in record.fields.items() if name == "identity"}
+        )
     if record.fields and _has_edits(scope.applier.get(kind, name), resource):
         return dataclasses.replace(record, uid=uid_of(scope.applier.children[kind][name]))
     return dataclasses.replace(record, uid=before.uid if before else resource.metadata.uid)

@@ -71,7 +71,7 @@ async def advance_membership(
         now_ms=scope.now_ms,
         members_known_at=height_to_have(min_height, reports.statuses.values(), scope.world.metadata.annotations),
         kept_key_ids=kept_key_ids(scope),
-        generated_identities=[item.name for item in scope.topology.validators if not item.spec.identity.secret_ref],
+        refuses_replaced_identities=True,
         log_prefix=f"world {scope.qualified_name}: ",
         unknown_key_ids=[
             key_id
@@ -134,6 +134,13 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
             await scope.backend.ensure_identity(scope.topology.validator(name), lost=required_peer_id)
         except InvalidField as error:
             errors[f"Validator {name}"] = error
+        else:
+            if nodes.membership.in_force and peer_ids.get(name) in nodes.membership.history.replaced:
+                errors[f"Validator {name}"] = InvalidField(
+                    "names a network identity that has been replaced, and may have leaked",
+                    field="spec.identity.secretRef",
+                    remedy=f"name a Secret with the current identity of {name} or a new one, or remove the field",
+                )
     return errors
 
 

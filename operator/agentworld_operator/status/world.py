@@ -96,6 +96,8 @@ def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) ->
         unobserved = mark_unobserved(conditions_of(stored), reason)
         changed = [ready, true(reasons.DEGRADED, reason, message), *stalled, *unobserved]
         status = {**_with_conditions(stored, changed, now_ms=now_ms), "phase": "Invalid"}
+        if "storage" in status:
+            status["storage"] = _without_former_bucket(status["storage"], _bucket_location(stored))
     else:
         unchecked = "not checked until the spec is valid; see the Ready condition"
         status = outdated_status(stored, reason, unchecked, known=[ready, *stalled], now_ms=now_ms)
@@ -358,9 +360,8 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     store = facts.topology.world.spec.storage.object_store
     if store is None:
         return fields
-    location = "/".join(filter(None, [store.endpoint.rstrip("/"), store.bucket, store.prefix.strip("/")]))
-    if before.get("bucketLocation", location) != location:
-        before = {}  # the stored values describe the former bucket
+    location = _format_location(store.endpoint, store.bucket, store.prefix)
+    before = _without_former_bucket(before, location)
     bucket_time = str(before.get("bucketTime") or "")
     if summary.bucket_complete_ms > milliseconds_of(bucket_time):
         bucket_time = timestamp(summary.bucket_complete_ms)
@@ -375,6 +376,24 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
         **({"recoveryPoint": format_duration(summary.recovery_point_ms)} if summary.recovery_point_ms else {}),
         **({"bucketTime": bucket_time} if bucket_time else {}),
     }
+
+
+def _format_location(endpoint: str, bucket: str, prefix: str) -> str:
+    return "/".join(filter(None, [endpoint.rstrip("/"), bucket, prefix.strip("/")]))
+
+
+def _bucket_location(world: Object) -> str:
+    """Return the location of the bucket in a stored World, whose spec may be invalid."""
+    store = ((world.get("spec") or {}).get("storage") or {}).get("objectStore") or {}
+    return _format_location(*(str(store.get(field) or "") for field in ("endpoint", "bucket", "prefix")))
+
+
+def _without_former_bucket(storage: Mapping[str, Any], location: str) -> dict[str, Any]:
+    """Return a stored ``status.storage`` without its findings about the bucket, if they describe another one."""
+    if storage.get("bucketLocation", location) == location:
+        return dict(storage)
+    kept = {field: value for field, value in storage.items() if not field.startswith("bucket")}
+    return kept | ({"bucketLocation": location, "bucketComplete": False, "bucketHeight": 0} if location else {})
 
 
 def _is_bucket_height_known(facts: WorldFacts) -> bool:

@@ -43,6 +43,7 @@ from tests.unit.operator.fake_kube import FakeKube, Killed, Object
 from tests.unit.operator.harness import Harness
 from tests.unit.operator.slow_nodes import Delays, SlowNodes, prefix_of
 
+LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _DRAFTS = f"{NAME}-unsigned"
 _RESTORED_HEIGHT = 3
 
@@ -100,7 +101,10 @@ class SimulatedCluster(SimulatedPlane):
         return {name: obj for (other, _, name), obj in self.kube.objects.items() if other == kind}
 
     def apply(self, manifests: Mapping[Key, Spec]) -> list[Key]:
-        return [key for key, spec in manifests.items() if self._write(key, spec)]
+        accepted = [key for key, spec in manifests.items() if self._write(key, spec)]
+        for key in accepted:
+            self.annotate(key, LAST_APPLIED, "{}")
+        return accepted
 
     def patch(self, key: Key, fields: Spec) -> bool:
         return self._write(key, merged(self.kube.read(*key)["spec"], fields))

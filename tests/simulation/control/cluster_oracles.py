@@ -15,7 +15,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, is_banned
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.resources.status import milliseconds_of
-from tests.simulation.control.cluster import SimulatedCluster
+from tests.simulation.control.cluster import LAST_APPLIED, SimulatedCluster
 from tests.simulation.control.oracles import Oracles, is_generated, missing_from, require
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, User
 from tests.unit.operator.harness import Harness
@@ -34,8 +34,8 @@ class ClusterOracles(Oracles):
 
     def __init__(self, plane: SimulatedCluster, user: User):
         super().__init__(plane, user)
-        self._accepted: dict[Key, tuple[Any, Any]] = {}
-        """The identity and the parsed spec of each generated resource, as the operator has last seen it."""
+        self._accepted: dict[Key, tuple[Any, Any, int]] = {}
+        """The identity, parsed spec and number of writes of each generated resource that the operator has seen."""
         self._converged: dict[str, set[str]] = {}
         """For each revocation that has converged, the validators that did not have it then."""
         self._world: Any = None
@@ -75,15 +75,16 @@ class ClusterOracles(Oracles):
                 if key[1] not in wanted or key[1] in owned:
                     del self._accepted[key]
             for name, resource in live.items():
-                if is_generated(resource):
+                has_manifest = kind == "Validator" and LAST_APPLIED in resource["metadata"].get("annotations", {})
+                if is_generated(resource) and not has_manifest:
                     self._check_generated((kind, name), resource)
                 else:
                     self._accepted.pop((kind, name), None)
 
     def _check_generated(self, key: Key, resource: Spec) -> None:
         identity, spec = self._identity(resource), parse_manifest(resource).spec
-        former_identity, former = self._accepted.get(key, (identity, spec))
-        is_new = former_identity != identity and resource["metadata"]["generation"] == 1
+        former_identity, former, writes = self._accepted.get(key, (identity, spec, 0))
+        is_new = former_identity != identity and writes == self.user.writes[key]
         if is_new and not (former_identity[0] != identity[0] and self._asks_to_repeat_patches(key)):
             self.reached["resource generated again"] += 1
             for field in _USER_FIELDS[key[0]]:
@@ -93,7 +94,7 @@ class ClusterOracles(Oracles):
                 is_kept = set(old) <= set(new) if field == "revoked" else old == new
                 require(is_kept or is_restored_stop, "KEPT", f"{' '.join(key)} had {field} {old}, and now has {new}")
         if self.plane.has_seen(resource) or former_identity != identity:
-            self._accepted[key] = identity, spec
+            self._accepted[key] = identity, spec, self.user.writes[key]
 
     def _asks_to_repeat_patches(self, key: Key) -> bool:
         """Return whether a restore has said that it omits a patch, which it may do if governance cannot sign."""

@@ -6,7 +6,6 @@ import itertools
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import is_quorum, trusted_key_ids
 from agentworld_core.messages import Directory
 from tests.simulation.control.plane import SimulatedPlane
@@ -47,6 +46,7 @@ class Oracles:
             self._check_new_directories()
             self._check_revocations()
             self._check_readiness()
+            self._check_drafts()
             if self.claims_to_be_done():
                 self._check_members()
                 self._check_governance()
@@ -76,7 +76,8 @@ class Oracles:
             require(len(governing) >= directory.governance_threshold, "KEYS", f"{where} has lost its governance")
 
     def _check_new_directories(self) -> None:
-        supplied = {*self.user.signers, *(peer_id_of(signer.public_key) for signer in self.user.signers.values())}
+        # A user may name a former holder of a governance key again. A leaked key is revoked, which is permanent.
+        supplied = set(self.user.signers)
         for before, after in itertools.pairwise(self.plane.chain[self._checked_epoch - 1 :]):
             old, new = set(_credentials(before)), set(_credentials(after))
             again = {item for _, item in new - old if item in self.replaced - supplied}
@@ -100,6 +101,19 @@ class Oracles:
     def _check_readiness(self) -> None:
         if self.plane.condition(WORLD, "Ready").get("status") == "True":
             require(self.plane.could_commit_when_polled, "STATUS", "the World is Ready, but cannot commit a block")
+
+    def _check_drafts(self) -> None:
+        """Check that the status asks for no signature on a change of members that the resources do not have."""
+        asking = self.plane.condition(WORLD, "DirectoryConverged").get("reason") == "SignaturesMissing"
+        if not asking or not all(map(self.plane.has_seen, self.plane.resources("Validator").values())):
+            return
+        active, wanted = self.plane.chain[-1], self.wanted_weights()
+        before = {member.member_id for member in active.members}
+        for draft in self.plane.drafts():
+            if isinstance(draft.document, Directory) and draft.document.epoch > active.epoch and draft.lacks():
+                after = {member.member_id for member in draft.document.members}
+                unwanted = (after - before - wanted.keys()) | ((before - after) & wanted.keys())
+                require(not unwanted, "STATUS", f"the status asks to sign {draft.title}, against {sorted(unwanted)}")
 
     def wanted_weights(self) -> dict[str, int]:
         """Return the weight of each validator that the resources ask for as a member."""

@@ -155,6 +155,11 @@ def revert_identity(user: User, _key: Key, match: re.Match[str]) -> None:
     user.edit(("Validator", match[1]), {"identity": None})
 
 
+@remedy(r"has been replaced, and may have leaked.*?current identity of (\S+) or a new one, or remove the field")
+def generate_identity(user: User, _key: Key, match: re.Match[str]) -> None:
+    user.edit(("Validator", match[1]), {"identity": None})
+
+
 @remedy(r"NotInUse.*?If another MembershipKey has replaced it, delete it")
 def delete_key(user: User, key: Key, _match: re.Match[str]) -> None:
     if key in user.git:

@@ -290,3 +290,72 @@ def test_restore_names_the_patches_that_offline_governance_has_not_signed() -> N
         assert any("its patches of MembershipKey aurora-0 are not restored" in item["message"] for item in events)
 
     check(script, 1)
+
+
+def test_supplied_identity_that_was_replaced_is_refused() -> None:
+    async def script(user: User) -> None:
+        replace_identity(user)
+        await user.plane.settle()
+        current = replace_identity(user)
+        await user.plane.settle()
+        user.undo()
+        await user.plane.settle()
+        assert "has been replaced, and may have leaked" in texts(user)
+        assert find_member(user.plane.chain[-1], "aurora-0").peer_id == current
+        assert user.plane.condition(VALIDATOR, "Ready")["status"] == "True", "the pod keeps the current identity"
+
+    check(script)
+
+
+def test_draft_with_roles_that_were_taken_back_is_outdated() -> None:
+    async def script(user: User) -> None:
+        await go_offline(user)
+        user.edit(VALIDATOR, {"roles": ["validator", "storage", "gateway"]})
+        await user.plane.settle()
+        user.undo()
+        await user.plane.settle()
+        assert "because it gives aurora-0 the roles" in texts(user)
+
+    check(script)
+
+
+def test_paused_world_reports_an_outdated_draft_after_a_restart() -> None:
+    async def script(user: User) -> None:
+        await go_offline(user)
+        scale(user, 5)
+        await user.plane.settle()
+        user.edit(WORLD, {"validators": {"replicas": 4}, "paused": True})
+        user.plane.restart()
+        await user.plane.settle()
+        assert user.plane.condition(WORLD, "DirectoryConverged")["reason"] == "DraftOutdated"
+
+    check(script)
+
+
+def test_invalid_world_does_not_vouch_for_a_new_bucket() -> None:
+    async def script(user: User) -> None:
+        await run_step(user, ("back-up", 0))
+        user.plane.nodes.commit(5)
+        await user.plane.settle()
+        user.plane.kube.merge(*KEY, {"spec": {"rotation": {"interval": "1s", "overlap": "100h"}}})
+        user.edit(WORLD, {"storage": {"objectStore": {"prefix": "second"}}})
+        check_oracles, user.plane.on_reconcile = user.plane.on_reconcile, lambda: None  # they parse the resources
+        await user.plane.wait(2)
+        storage = status(user)["storage"]
+        assert status(user)["phase"] == "Invalid"
+        assert (storage["bucketComplete"], storage["bucketHeight"], "bucketTime" in storage) == (False, 0, False)
+        user.plane.kube.merge(*KEY, {"spec": {"rotation": None}})
+        user.plane.on_reconcile = check_oracles
+
+    check(script, 1)
+
+
+def test_pruned_manifest_of_a_generated_validator_is_taken_back() -> None:
+    async def script(user: User) -> None:
+        user.commit({VALIDATOR: {"world": NAME, "suspend": True}})
+        await user.plane.settle()
+        user.undo()
+        await user.plane.settle()
+        assert not user.plane.resources("Validator")["aurora-0"]["spec"].get("suspend")
+
+    check(script)

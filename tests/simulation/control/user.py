@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import copy
 import functools
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -90,6 +91,8 @@ class User:
         """The keys and network identities that the user has generated, by key ID."""
         self.notes: list[str] = []
         """A line for each edit."""
+        self.writes: Counter[Key] = Counter()
+        """How often the user has written the spec of each resource."""
         self._seed = seed
         self._undo: list[Callable[[], object]] = []
 
@@ -120,6 +123,7 @@ class User:
         missing = [key for key in manifests if key[1] not in self.plane.resources(key[0])]
         changed = {key: spec for key, spec in manifests.items() if spec != self.git.get(key) or key in missing}
         accepted = self.plane.apply(changed)
+        self.writes.update(accepted)
         for key, spec in changed.items():
             self.notes.append(f"{'apply' if key in accepted else 'refused:'} {' '.join(key)} {spec}")
         self.git |= {key: changed[key] for key in accepted}
@@ -145,6 +149,7 @@ class User:
 
     def _patch(self, key: Key, fields: Spec) -> bool:
         is_accepted = self.plane.patch(key, fields)
+        self.writes[key] += is_accepted
         self.notes.append(f"{'patch' if is_accepted else 'refused:'} {' '.join(key)} {fields}")
         return is_accepted
 

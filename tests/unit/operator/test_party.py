@@ -31,6 +31,7 @@ from tests.unit.operator.parties import (
     hand_in,
     own_card,
     pin,
+    signed,
     unsigned_genesis,
     waiting,
     with_card,
@@ -518,3 +519,64 @@ async def test_party_is_restored_with_only_its_own_keys(
     assert (harness.world["card"], harness.world["validators"]["votes"]) == (before.world["card"], "4/4")
     assert harness.kube.names("MembershipKey") == ["aurora-0", "aurora-governance"]
     assert harness.kube.names("Validator") == ["aurora-0"]
+
+
+async def scale_up_and_back(replicas: int) -> Harness:
+    harness = await founder()
+    addresses = [f"aurora.example:{4001 + number}" for number in range(replicas)]
+    harness.apply("World", "aurora", validators={"replicas": replicas}, join={"addresses": addresses})
+    await harness.settle()
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    return harness
+
+
+@pytest.mark.slow
+async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires() -> None:
+    harness = await scale_up_and_back(2)
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "DraftOutdated")
+    harness.nodes.board = []
+    await harness.settle()
+    assert harness.nodes.board == []
+    assert "aurora-1" in harness.kube.names("Pod")
+    harness.now_ms += 15 * 86_400_000
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded")[0] == "False"
+    assert "aurora-1" not in harness.kube.names("Pod")
+    assert "aurora-1-g1" not in harness.kube.names("Secret")
+
+
+@pytest.mark.slow
+async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation() -> None:
+    harness = await scale_up_and_back(3)
+    (scale_up,) = waiting(harness).values()
+    key_id = find_member(harness.nodes.chain[-1], "aurora-0").keys[0].key_id
+    harness.apply("MembershipKey", "aurora-0", revoked=[{"keyId": key_id, "reason": "leaked"}])
+    for _ in range(4):
+        await harness.settle()
+        for item in list(harness.nodes.board):
+            is_open = getattr(item, "epoch", len(harness.nodes.chain) + 1) > len(harness.nodes.chain)
+            if is_open and item.reason != scale_up.document.reason:
+                harness.nodes.offer(signed(Draft(document=item, current=harness.nodes.chain[-1]), "ada", "bob"))
+    (rebased,) = waiting(harness).values()
+    assert rebased.document.epoch > scale_up.document.epoch
+
+    harness.nodes.offer(signed(rebased, "ada", "bob"))
+    await harness.settle()
+    assert {"aurora-1", "aurora-2"} <= {*harness.members}
+    assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
+    assert harness.condition("World", "aurora", "Degraded")[0] == "False"
+
+
+@pytest.mark.slow
+async def test_party_that_names_another_governance_key_is_told_to_revert() -> None:
+    harness = await founder()
+    harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
+    harness.apply("World", "aurora", governance={"keys": ["ops"]})
+    harness.kube.remove("MembershipKey", "aurora-governance")
+    await harness.settle()
+    assert "the party's governance key belongs to aurora-governance" in harness.message("World", "aurora", "Degraded")
+    harness.apply("World", "aurora", governance=None)
+    harness.kube.remove("MembershipKey", "ops")
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded")[0] == "False"
