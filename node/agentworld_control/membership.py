@@ -420,12 +420,12 @@ class _MembershipReconciler:
         inputs = self._plan_inputs(current, result)
         plan = plan_membership(inputs)
         result = replace(result, plan=plan)
-        drafts = [draft for draft in external_drafts if draft.lacks()]
-        if collector.binds:
-            drafts = [*filter(None, [result.pending and collector.waiting(result.pending, result.statements)])]
+        incomplete = [draft for draft in external_drafts if draft.lacks()]
+        own_draft = collector.waiting(result.pending, result.statements) if result.pending and collector.binds else None
+        own_drafts = [own_draft] if own_draft else []
         unwanted = {
             draft.file_name: changes
-            for draft in drafts
+            for draft in (own_drafts if collector.binds else incomplete)
             if (changes := find_unwanted_changes(inputs, draft, peer_ids=self._observation.peer_ids))
         }
         result = replace(result, unwanted_changes=unwanted, approved=tuple(collector.approved(result.statements)))
@@ -433,10 +433,10 @@ class _MembershipReconciler:
         # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
         if acting:
             result = await self._apply_plan(current, result, plan, collector)
-            result = _with_unsigned(result, [draft for draft in external_drafts if draft.lacks()])
+            result = _with_unsigned(result, incomplete)
             await collector.keep(result.unsigned, result.statements, unwanted)
         else:
-            result = _with_unsigned(result, drafts if collector.binds else ())
+            result = _with_unsigned(result, own_drafts)
         has_unknown_successor = self._has_unknown_successor(current, result.pending, refusal=result.refused_directory)
         return replace(result, has_unknown_successor=has_unknown_successor)
 
