@@ -17,6 +17,7 @@ from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_control.restore.plan import RestorePlan
 from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_core.errors import NotAvailable
+from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.world_file import WORLD_DB
 from agentworld_supervisor import restore as restoring
@@ -177,3 +178,23 @@ class TestManifestsForACluster:
         user_data_dir().write_text("not a directory")
         assert await self.verify(chain) == list(range(1, 9))
         assert caplog.text.count("cannot resume") == 1
+
+
+async def test_manifests_for_a_cluster_keep_only_the_users_own_generated_resources(
+    chain: Chain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    exported, saved = (
+        manifest("MembershipKey", name, {"world": "aurora", "purpose": "Governance"}) for name in ("exported", "saved")
+    )
+    for item in (exported, saved):
+        item["metadata"]["labels"] = {IMPLIED_LABEL: "true"}
+    manifests = await restoring.build_restore_manifests(
+        ChainSource(chain),
+        dataclasses.replace(build_plan(chain, 8), manifests=[saved]),
+        manifest_set=parse_documents([("test", item) for item in (manifest("World", "aurora", {}), exported, saved)]),
+        location=None,
+        trusted_genesis=None,
+        progress=lambda _done, _goal: None,
+    )
+    assert [item["metadata"]["name"] for item in manifests if item["kind"] == "MembershipKey"] == ["exported"]
