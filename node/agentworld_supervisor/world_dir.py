@@ -24,6 +24,7 @@
     keys/<key>/                   a MembershipKey: a private key g<n>.pem per generation, and metadata in ring.json
     keys/identities/              a backup copy of each node's network identity
     revocations/<key id>.cbor     signed revocations
+    confirmations.json            the nodes that have yet to confirm each revocation
     next-directory.cbor           the pending membership directory, if one is waiting for a block or for signatures
     directory.cbor                for a party: the latest known membership directory, with the others' addresses
     renewal.cbor                  the draft that gives a restored world new validator keys, until it is fully signed
