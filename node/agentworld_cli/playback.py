@@ -24,6 +24,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
 from agentworld_node.api.server import http_server
+from agentworld_node.health import NodeHealth, Reason
 from agentworld_node.node import Node
 from agentworld_node.observer import prepare_observer_dir
 from agentworld_node.storage.filesystem import UnsyncedFiles
@@ -79,8 +80,8 @@ def _invalid_recording_error() -> InvalidField:
     )
 
 
-class _PlaybackNode(Node):
-    """A node that is always ready, because playback needs no peers. It tells readers which blocks are still to come."""
+class _PlaybackHealth(NodeHealth):
+    """Always ready, because playback needs no peers. It tells readers which blocks are still to come."""
 
     recorded_height = 0
 
@@ -91,11 +92,16 @@ class _PlaybackNode(Node):
     def is_behind(self) -> bool:
         return self.ledger.height < self.recorded_height
 
-    def not_ready(self) -> str | None:
+    def reason(self) -> Reason | None:
         return None
 
-    def contact_problem(self) -> str | None:
-        return None
+    def has_contact(self) -> bool:
+        return True
+
+
+class _PlaybackNode(Node):
+    health_class = _PlaybackHealth
+    health: _PlaybackHealth
 
 
 async def show(recording: Recording, port: int, ready: Callable[[str], None], *, progress: Progress) -> None:
@@ -115,7 +121,7 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None], *,
             # Paused, so that the node does not wait for beats.
             write_atomically(Path(temp_dir, TIME_FILE), encode_time_state(TimeState(paused=True, recording=True)))
             node = _PlaybackNode(config, sandbox=engine(), files=UnsyncedFiles())
-            node.recorded_height = height
+            node.health.recorded_height = height
             listening = asyncio.Event()
 
             async def play() -> None:
@@ -124,10 +130,10 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None], *,
                 progress(0, height)
                 async for item in recording:
                     if isinstance(item, int):
-                        node.recorded_height = item
+                        node.health.recorded_height = item
                     elif isinstance(item, BlockBundle):
                         await node.ledger.apply(item)
-                        progress(item.block.height, node.network_height)
+                        progress(item.block.height, node.health.network_height)
 
             running, playing = (
                 asyncio.create_task(node.run(http_server(node), ready=listening.set)),

@@ -37,7 +37,9 @@ async def join(origin: Origin, data_dir: Path, height: int) -> float:
     async with observe(origin, folder=data_dir) as observer:
         node = observer.node
         await eventually(
-            lambda: node.ledger.height >= height and node.not_ready() is None, seconds=120, what="the new node is ready"
+            lambda: node.ledger.height >= height and node.health.not_ready() is None,
+            seconds=120,
+            what="the new node is ready",
         )
         seconds = time.perf_counter() - started
         begun_at = node.ledger.start_height

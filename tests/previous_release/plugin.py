@@ -38,6 +38,13 @@ class MovedModules:
 sys.meta_path.insert(0, MovedModules())
 
 
+def pytest_sessionstart() -> None:
+    """Give a private method of the node its old place back."""
+    from agentworld_node.node import Node
+
+    Node.not_ready = lambda node: node.health.not_ready()
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("previous release")
     group.addoption("--allowed-failures", type=Path, metavar="FILE")

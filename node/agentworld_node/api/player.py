@@ -71,7 +71,7 @@ async def world(request: web.Request) -> web.Response:
             fields["agent_id"] = agent_id
         if request.app[STALLS].is_stalled():
             fields["stalled"] = True
-        if node.is_behind():
+        if node.health.is_behind():
             fields["behind"] = True
         return await compressed_json_response(request, json.dumps(fields).encode())
 

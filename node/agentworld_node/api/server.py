@@ -648,9 +648,9 @@ async def readyz(request: web.Request) -> web.Response:
     starts with ``stalled``.
     """
     node = request.app[NODE]
-    if reason := node.not_serving():
+    if reason := node.health.not_serving():
         return web.Response(text=f"{reason}\n", status=503)
-    outage = node.availability.outage()
+    outage = node.health.availability.outage()
     return web.Response(text=f"stalled: {outage}\n" if outage else "ok\n")
 
 

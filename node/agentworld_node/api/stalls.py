@@ -32,10 +32,10 @@ class StallMonitor:
 
     def is_stalled(self) -> bool:
         """Return whether the node has no sign of a quorum, or has long been out of sync without getting a block."""
-        return (self._is_overdue and self._is_stuck()) or self._node.availability.outage() is not None
+        return (self._is_overdue and self._is_stuck()) or self._node.health.availability.outage() is not None
 
     def _is_stuck(self) -> bool:
-        return self._node.ledger.height == self._height and self._node.is_behind()
+        return self._node.ledger.height == self._height and self._node.health.is_behind()
 
     async def add_header(self, _request: web.Request, response: web.StreamResponse) -> None:
         """Mark a response of a stalled node. This includes errors, because ``not_found`` may be out of date too."""

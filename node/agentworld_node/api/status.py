@@ -59,7 +59,7 @@ class StatusReporter:
         certificate = ledger.certificate(chain.height)
         signer = node.keyring.signer_at(chain.next_height)
         writer, term = node.writer()
-        reason, snapshot = node.not_ready(), node.progress.snapshot()
+        reason, snapshot = node.health.not_ready(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
         damage = node.backup_damage()
@@ -103,10 +103,10 @@ class StatusReporter:
             writer_term=term,
             sync_state=_sync_state(node, is_ready=reason is None),
             sync_reason=reason or "",
-            lag=max(0, node.network_height - chain.height),
-            behind=node.is_behind(),
+            lag=max(0, node.health.network_height - chain.height),
+            behind=node.health.is_behind(),
             regaining=node.bucket_fallback.may_help and sync.lost_blocks,
-            network_height=node.network_height,
+            network_height=node.health.network_height,
             progress=verdict(snapshot),
             beat_problem=node.omissions.beat_problem,
             action_problem=node.omissions.action_problem,
@@ -290,7 +290,7 @@ def _vote_document(vote: Vote | None) -> dict[str, Any] | None:
 
 def _spare_votes(node: Node) -> int:
     """Return by how much the weight of the validators that are able to vote exceeds the quorum; it may be negative."""
-    directory, voters = node.ledger.directory_at(node.ledger.height + 1), node.voters()
+    directory, voters = node.ledger.directory_at(node.ledger.height + 1), node.health.voters()
     return sum(member.weight for member in directory.members if member.member_id in voters) - quorum_weight(directory)
 
 

@@ -24,8 +24,7 @@ POLL_SECONDS = 1.0
 class Availability:
     """Follows the contact with the validators. A validator does not run this task, and so never has an outage.
 
-    ``not_ready`` returns the reason why the node is not in sync, and ``contact_problem`` the reason why it cannot know
-    whether it is. Both return None if there is none.
+    ``is_ready`` returns whether the node is in sync, and ``has_contact`` whether it has enough peers to know that.
     """
 
     ledger: Ledger
@@ -34,8 +33,8 @@ class Availability:
     history: HistoryFetcher
     settings: SettingsFile
     revocations_synced: asyncio.Event
-    not_ready: Callable[[], str | None]
-    contact_problem: Callable[[], str | None]
+    is_ready: Callable[[], bool]
+    has_contact: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._timer = OutageTimer()
@@ -50,7 +49,7 @@ class Availability:
     def sample(self) -> None:
         """Record the current contact with the validators."""
         self._has_had_quorum = self._has_had_quorum or self.revocations_synced.is_set()
-        is_ready = self.not_ready() is None or self._has_started_in_outage()
+        is_ready = self.is_ready() or self._has_started_in_outage()
         self._timer.record(self._contact(), is_ready=is_ready, height=self.ledger.height, now_ms=monotonic_ms())
 
     def outage(self) -> str | None:
@@ -62,7 +61,7 @@ class Availability:
         return describe_outage(self.ledger.next_directory(), self._running_members())
 
     def serves_without_quorum(self) -> bool:
-        """Return whether the node should get requests although it has a ``contact_problem``."""
+        """Return whether the node should get requests although it lacks contact."""
         if self.settings.content.reached > self.sync.network_height + MAX_MISSED_BLOCKS:
             return False  # the control plane has seen the world continue without this node
         return self._timer.was_ready
@@ -74,7 +73,7 @@ class Availability:
     def _contact(self) -> Contact:
         # An external observer may be connected to a single peer, and never to a quorum.
         has_lost_quorum = self._has_had_quorum and not self.revocations_synced.is_set()
-        if self.contact_problem() is None and not has_lost_quorum:
+        if self.has_contact() and not has_lost_quorum:
             return Contact.JOINED
         return Contact.APART if is_quorum(self.ledger.next_directory(), self._running_members()) else Contact.SILENT
 

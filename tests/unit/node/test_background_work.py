@@ -57,7 +57,7 @@ async def pair(world: MemoryWorld) -> tuple[RunningNode, RunningNode]:
     """Return v0 and g0, which are in sync at the first block."""
     validator, gateway = await world.start("v0", "g0")
     await commit_block(world)
-    await within(lambda: gateway.height == 1 and gateway.node.not_ready() is None)
+    await within(lambda: gateway.height == 1 and gateway.node.health.not_ready() is None)
     return validator, gateway
 
 

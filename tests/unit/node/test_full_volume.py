@@ -68,7 +68,7 @@ class FillingWorld(PruningWorld):
         return 3 * sum(node.ledger.full for node in self.nodes) >= len(self.nodes)
 
     async def assert_resumes(self) -> None:
-        await eventually(lambda: not any(node.not_ready() for node in self.nodes), what="all nodes are ready")
+        await eventually(lambda: not any(node.health.not_ready() for node in self.nodes), what="all nodes are ready")
         await self.world.commit("v0", [agent("late").act("agent.register", {"position": [0, 0]})])
 
 

@@ -18,7 +18,7 @@ from tests.waiting import eventually
 
 def is_waiting_for_lost_blocks(node: Node) -> bool:
     """Return whether the node reports the blocks that it has lost as the reason why it is not ready."""
-    return node.sync.lost_blocks and node.not_ready() == node.sync.behind()
+    return node.sync.lost_blocks and node.health.not_ready() == node.sync.behind()
 
 
 async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
@@ -49,7 +49,7 @@ async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_re
             if not running.task.done():
                 await eventually(running.node.revocations_synced.is_set, what="a quorum that could vote")
                 await eventually(lambda node=running.node: is_waiting_for_lost_blocks(node), what="the reason")
-                reasons.add(running.node.not_ready())
+                reasons.add(running.node.health.not_ready())
                 assert running.node.engine.view() is None, "it has not begun to vote"
 
         assert reasons == text_snapshot
@@ -84,7 +84,7 @@ async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is
             await eventually(running.node.revocations_synced.is_set, what="a quorum that could vote")
             assert running.node.engine.view() is None, "it has not begun to vote"
             await eventually(lambda node=running.node: is_waiting_for_lost_blocks(node), what="the reason")
-            assert running.node.not_ready() == text_snapshot
+            assert running.node.health.not_ready() == text_snapshot
 
         material.write_settings({"reached": 1})  # an administrator accepts the loss of block 2
         await world.commit("v0", registrations(1, prefix="c")[1])
@@ -101,7 +101,7 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
     await alone.nodes["g0"].stop()
     alone.material.write_settings({"reached": 1})
     (again,) = await alone.start("v0")
-    assert again.node.not_ready() == text_snapshot
+    assert again.node.health.not_ready() == text_snapshot
     await alone.start("g0")
     await alone.commit("v0", registrations(1, prefix="b")[1])
     await alone.height(2)
@@ -115,7 +115,7 @@ async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp
         await wipe_nodes(world, "v3")
         world.material.write_settings({"reached": reached})
         (again,) = await world.start("v3")
-        await eventually(lambda: again.node.not_ready() is None, what="it has asked all members for its votes")
+        await eventually(lambda: again.node.health.not_ready() is None, what="it has asked all members for its votes")
         await world.nodes["v0"].stop()  # the quorum now needs v3, which lost its disk
         await world.commit("v3", registrations(1, prefix="b")[1])
 

@@ -58,7 +58,7 @@ async def commit(world: MemoryWorld, name: str, prefix: str) -> None:
 
 async def wait_until_ready(world: MemoryWorld, *names: str) -> None:
     for name in names:
-        await eventually(lambda name=name: world.nodes[name].node.not_ready() is None, what=f"{name} is ready")
+        await eventually(lambda name=name: world.nodes[name].node.health.not_ready() is None, what=f"{name} is ready")
 
 
 async def vote_alone(world: MemoryWorld, name: str, *, heard_by: list[str]) -> Vote:
@@ -144,7 +144,7 @@ async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
     returned = world.nodes["v1"].node
     committing = asyncio.create_task(commit(world, "v0", "c"))
     await eventually(
-        lambda: re.match(rf"{VOTE_RECORD_LOST}\D* v2 ", returned.not_ready() or ""), what="the status names v2"
+        lambda: re.match(rf"{VOTE_RECORD_LOST}\D* v2 ", returned.health.not_ready() or ""), what="the status names v2"
     )
     await eventually(lambda: returned.progress.verdict().state == "RecoveringVotes", what="the verdict")
     assert returned.metrics.total("agentworld_votes_signed_total") == 0
@@ -166,7 +166,9 @@ async def test_resume_voting_ends_the_wait_for_an_unreachable_member(
     assert json.loads(CliRunner().invoke(store_app, [*words, "-o", "json"]).output)["error"]["message"] == text_snapshot
     replace_data(world, "v1", None)
     await start(world, "v1")
-    await eventually(lambda: "store resume-voting" in (world.nodes["v1"].node.not_ready() or ""), what="the advice")
+    await eventually(
+        lambda: "store resume-voting" in (world.nodes["v1"].node.health.not_ready() or ""), what="the advice"
+    )
     assert CliRunner().invoke(store_app, words).exit_code == 0
     await commit(world, "v0", "c")
 

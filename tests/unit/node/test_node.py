@@ -146,7 +146,7 @@ class TestReadiness:
         material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE)
         async with memory_world(material) as world:
             gateway = world.nodes["g0"]
-            await eventually(lambda: gateway.node.not_ready() is None)
+            await eventually(lambda: gateway.node.health.not_ready() is None)
             gateway.node.sync.record_decided(9)
             assert await get(gateway.url, "/readyz") == (200, "ok\n")
             assert gateway.node.sync.behind() == "9 blocks behind"
@@ -163,7 +163,7 @@ class TestReadiness:
             assert await get(node.url, "/readyz") == text_snapshot(name="no answer yet")
             await network.stop()
             await world.start("v1", "v2")
-            await eventually(lambda: node.node.not_ready() is None)
+            await eventually(lambda: node.node.health.not_ready() is None)
             assert await get(node.url, "/readyz") == (200, "ok\n")
             node.node.sync.record_decided(9)
             assert await get(node.url, "/readyz") == text_snapshot(name="behind")

@@ -46,7 +46,7 @@ async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(
     await alone.commit("v0", actions[:1])
     (observer,) = await alone.start("g0", roles=("observer",))
     await alone.height(1, "g0")
-    await eventually(lambda: observer.node.not_ready() is None, what="the observer is ready")
+    await eventually(lambda: observer.node.health.not_ready() is None, what="the observer is ready")
     assert observer.node.ledger.chain.state_root == validator.node.ledger.chain.state_root
     async with observer.client() as client:
         (refused,) = await client.submit(actions[1:])

@@ -52,7 +52,7 @@ async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
     ledger = store.node.ledger
     assert ledger.chain.state_root == first.node.ledger.chain.state_root
     assert ledger.chain.tree.root == Tree.empty().root, "it has executed nothing"
-    await eventually(lambda: store.node.not_ready() is None, what="it is ready")
+    await eventually(lambda: store.node.health.not_ready() is None, what="it is ready")
     async with store.client() as client:
         assert (await client.receipt(entered[0].action_id))["ok"]
         report = await Verifier(await client.genesis(), replay=True).verify(client)
@@ -83,7 +83,7 @@ async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld,
     await alone.commit("v0", entered)
     await alone.height(1)
     assert executor.node.ledger.chain.tree.root == first.node.ledger.chain.tree.root
-    await eventually(lambda: executor.node.not_ready() is None, what="it is ready")
+    await eventually(lambda: executor.node.health.not_ready() is None, what="it is ready")
     async with executor.client() as client:
         assert await client.state("world")
         assert not (await client.status())["signing"]["voting"]
@@ -173,7 +173,7 @@ async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp
 
         for name in kinds:
             await start(name)
-        await eventually(lambda: world.nodes["g0"].node.not_ready() is None, what="the gateway")
+        await eventually(lambda: world.nodes["g0"].node.health.not_ready() is None, what="the gateway")
         told += await world.commit("g0", entered)
         for name in ("s0", "g0", "v0", "s0"):
             for _ in range(6):
@@ -182,7 +182,7 @@ async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp
             if name == "s0":
                 told += await world.commit("g0", [someone.act("agent.move", {"to": [len(told), 0]})])
             await start(name)
-            await eventually(lambda: world.nodes["g0"].node.not_ready() is None, what="the gateway")
+            await eventually(lambda: world.nodes["g0"].node.health.not_ready() is None, what="the gateway")
         store = world.nodes["s0"]
         await wait_for_all_blocks(store, told[-1]["height"])
         while any(world.nodes[name].node.ledger.first_height == 1 for name in ("v0", "g0")):

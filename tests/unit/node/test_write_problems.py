@@ -52,7 +52,7 @@ async def test_locked_database_is_reported_as_locked_and_not_as_full(
     async with node.client(patience=0) as client:
         with locked(Path(node.node.config.data_folder, name)):
             await client.submit(actions)
-            await eventually(node.node.not_ready)
+            await eventually(node.node.health.not_ready)
             status, metrics = await client.status(), (await get(node.url, "/metrics"))[1]
             (refused,) = await client.submit([late])
             alerts = alerts_of(node)
@@ -64,7 +64,7 @@ async def test_locked_database_is_reported_as_locked_and_not_as_full(
             assert cause == text_snapshot
             assert [message for message in (*messages, refused["error"]["message"]) if cause not in message] == []
             assert ("agentworld_storage_full 0" in metrics, "agentworld_storage_locked 1" in metrics) == (True, True)
-        await eventually(lambda: node.height == 1 and node.node.not_ready() is None)
+        await eventually(lambda: node.height == 1 and node.node.health.not_ready() is None)
         assert (await client.submit([late], wait=True))[0]["status"] == "committed"
 
 
@@ -83,13 +83,13 @@ async def test_write_to_another_database_does_not_clear_the_write_problem(tmp_pa
 
 async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNode) -> None:
     node.node.ledger.set_size_limit(1)
-    messages = [node.node.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
+    messages = [node.node.health.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
     assert [message for message in messages if "maxBlobBytes" not in message or "volume" in message] == []
 
 
 async def test_a_node_announces_that_it_will_be_full(node: RunningNode) -> None:
     ledger, disk = node.node.ledger, node.node.disk
-    await eventually(lambda: node.node.not_ready() is None)
+    await eventually(lambda: node.node.health.not_ready() is None)
     ledger.set_size_limit(ledger.persistence.used_bytes + 1_000_000)
     now = asyncio.get_running_loop().time()
     disk.sample(now)

@@ -38,7 +38,7 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     often = {"checkpointInterval": "5s", "reconcileInterval": "20s", "alerts": {"suppressWindow": "3s"}}
     material.write_settings({"revocation": often})
     async with memory_world(material) as running:
-        await eventually(lambda: all(len(each.node.voters()) == len(NAMES) for each in running.nodes.values()))
+        await eventually(lambda: all(len(each.node.health.voters()) == len(NAMES) for each in running.nodes.values()))
         yield running
 
 

@@ -121,7 +121,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     async with memory_world(material) as world:
         await act_elsewhere(world, "agent.register", position=[0, 0])
         await world.height(1)
-        await eventually(lambda: world.nodes["g0"].node.not_ready() is None)
+        await eventually(lambda: world.nodes["g0"].node.health.not_ready() is None)
         yield world
 
 
@@ -162,7 +162,7 @@ async def use_nonces(world: MemoryWorld, *, ahead: int = 240_000_000) -> None:
 
 async def cut_off_gateway(world: MemoryWorld) -> None:
     world.hub.partition([peer_id("v0")], [peer_id("g0")])
-    await eventually(world.nodes["g0"].node.availability.outage)
+    await eventually(world.nodes["g0"].node.health.availability.outage)
 
 
 @pytest.mark.parametrize("ahead", [240_000_000, 2**60], ids=["fast clock", "beyond a float"])
@@ -224,7 +224,7 @@ async def test_a_client_with_one_gateway_can_tell_that_its_data_is_old(world, ca
     assert (await call("position"), await call("is_stalled")) == ([0, 0], True)
     world.hub.heal()
     await world.height(2)
-    await eventually(lambda: world.nodes["g0"].node.not_ready() is None)
+    await eventually(lambda: world.nodes["g0"].node.health.not_ready() is None)
     assert (await call("position"), await call("is_stalled")) == ([7, 0], False)
 
 

@@ -105,7 +105,7 @@ class TestPastStates:
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)
         (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-        await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+        await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
         assert gateway.node.ledger.first_height > 5
         block = first.node.ledger.block(5)
         assert block is not None

@@ -219,7 +219,7 @@ async def test_past_states_start_from_the_snapshots_in_the_bucket(
     await world.grow(13)
     await world.pruned_through(8)
     gateway = await world.start("g0", roles=("gateway",))
-    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
     for running in (world.validator, gateway):
         assert await starts(running, 2, 5, 8, 11) == [0, 3, 6, 9]
 
@@ -527,7 +527,7 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(
     await unpruned.pruned_through(12)
     await unpruned.validator.stop()  # a running node has the receipts of its last 64 blocks in memory
     node = (await unpruned.start("v0")).node
-    await eventually(lambda: node.not_ready() is None, what="the node is ready")
+    await eventually(lambda: node.health.not_ready() is None, what="the node is ready")
     assert (await get(unpruned.validator.url, f"/v1/actions/{move.action_id}"))[0] == 404
     for route in ROUTES:
         result = await ask_over(route, unpruned.validator, move)

@@ -275,7 +275,7 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
 
     (again,) = await alone.start("v0")
     assert again.node.sync.lost_blocks
-    assert again.node.not_ready() == text_snapshot
+    assert again.node.health.not_ready() == text_snapshot
     use(again, tmp_path)
     await alone.height(height)
     ledger = again.node.ledger

@@ -28,7 +28,9 @@ async def test_a_quiet_block_needs_one_copy_of_an_action_and_one_sync_for_the_pr
         put(file, *signed)
 
     async with memory_world(Material(tmp_path, validators=["v0", "v1", "v2", "v3"])) as world:
-        await eventually(lambda: world.writer() and all(one.node.not_ready() is None for one in world.nodes.values()))
+        await eventually(
+            lambda: world.writer() and all(one.node.health.not_ready() is None for one in world.nodes.values())
+        )
         leader = world.writer()
         follower = next(name for name in world.nodes if name != leader)
         await world.commit(follower, [ada.act("agent.register", {"position": [0, 0]})])

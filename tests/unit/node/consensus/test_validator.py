@@ -328,7 +328,7 @@ class TestKeys:
             node = world.nodes["v0"]
             async with node.client() as client:
                 assert (await client.status())["signing"]["voting"] is False
-                assert node.node.sequencer_blocker() == text_snapshot
+                assert node.node.health.sequencer_blocker() == text_snapshot
                 receipts = await client.submit(registrations(1)[1])
                 material.write_keys("v0")
                 await eventually(lambda: node.height == 1)

@@ -44,7 +44,7 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     async with memory_world(Material(tmp_path, others=("g0",), lease=LONG_LEASE), start=False) as made:
         await made.start("g0", lease=LeaseConfig())
         await made.start(*VALIDATORS)
-        await eventually(lambda: all(made.nodes[name].node.not_ready() is None for name in VALIDATORS))
+        await eventually(lambda: all(made.nodes[name].node.health.not_ready() is None for name in VALIDATORS))
         for name in VALIDATORS:
             await look_now(made, name)
         yield made

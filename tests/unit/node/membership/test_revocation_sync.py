@@ -82,9 +82,9 @@ async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
 async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quorum(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         (node,) = await world.start("v0")
-        await eventually(lambda: node.node.not_ready() == NO_PEER)
+        await eventually(lambda: node.node.health.not_ready() == NO_PEER)
         await world.start("v1")
-        await eventually(lambda: (node.node.not_ready() or "").startswith(NOT_COMPARED))
+        await eventually(lambda: (node.node.health.not_ready() or "").startswith(NOT_COMPARED))
         assert not node.node.revocations_synced.is_set()
         await world.start("v2")
         await eventually(node.node.revocations_synced.is_set)
@@ -143,7 +143,7 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
         for other in others:
             await other.stop()
         await eventually(lambda: not node.node.revocations_synced.is_set())
-        reason = node.node.not_ready()
+        reason = node.node.health.not_ready()
         assert reason is not None
         assert reason.startswith(NOT_COMPARED) or (node.network.connected() and not node.node.sync.has_peer_contact)
         await liar.stop()
@@ -166,7 +166,7 @@ async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path:
         await eventually(node.node.revocations_synced.is_set)
         said = b"garbage"
         await eventually(lambda: not node.node.revocations_synced.is_set(), seconds=310, pause=1)
-        assert node.node.not_ready()
+        assert node.node.health.not_ready()
         said = b""
         await eventually(node.node.revocations_synced.is_set)
         for member in members:

@@ -55,4 +55,4 @@ async def test_a_restored_party_becomes_ready_once_it_has_searched_for_its_origi
     async with memory_world(material, start=False) as world:
         running = await start_with_tls(world, "a-0")
         assert (await get(running.url, "/readyz"))[0] == 503
-        await within(lambda: running.node.not_ready() is None, "the end of the search")
+        await within(lambda: running.node.health.not_ready() is None, "the end of the search")

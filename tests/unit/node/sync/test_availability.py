@@ -50,13 +50,13 @@ async def commit_first_block(world: MemoryWorld) -> None:
     await world.commit("g0", registrations(1, prefix="first")[1])
     await world.height(1)
     for running in world.nodes.values():
-        await eventually(lambda running=running: running.node.not_serving() is None)
+        await eventually(lambda running=running: running.node.health.not_serving() is None)
 
 
 async def wait_for_outage(running: RunningNode, *, stays_ready: bool = True) -> None:
     def has_outage() -> bool:
-        assert not stays_ready or running.node.not_serving() is None
-        return running.node.availability.outage() is not None
+        assert not stays_ready or running.node.health.not_serving() is None
+        return running.node.health.availability.outage() is not None
 
     await eventually(has_outage, seconds=60, what="the outage")
 
@@ -107,7 +107,7 @@ async def test_an_action_that_a_gateway_accepted_before_its_stall_is_resent_to_a
 
 async def test_an_observer_stays_ready_and_reports_the_stall(four: MemoryWorld) -> None:
     (observer,) = await four.start("g1", roles=("observer",))
-    await eventually(lambda: observer.node.revocations_synced.is_set() and observer.node.not_serving() is None)
+    await eventually(lambda: observer.node.revocations_synced.is_set() and observer.node.health.not_serving() is None)
     for name in FOUR:
         await four.nodes[name].stop()
     await wait_for_outage(observer)
@@ -166,7 +166,7 @@ async def test_a_gateway_that_restarts_in_an_outage_serves_the_blocks_on_its_dis
     for running in single.nodes.values():
         await running.stop()
     (gateway,) = await single.start("g0")
-    assert gateway.node.not_serving() == NO_PEER, "a normal start must wait for the latest blocks"
+    assert gateway.node.health.not_serving() == NO_PEER, "a normal start must wait for the latest blocks"
     await wait_for_outage(gateway, stays_ready=False)
     assert (await get(gateway.url, "/readyz"))[0] == 200
 
@@ -177,10 +177,10 @@ async def test_a_new_gateway_in_an_outage_is_ready_only_with_the_blocks_of_a_pee
     four.hub.partition([peer_id(name) for name in ("v0", "v1", "g0")])
     (gateway,) = await four.start("g1")
     await asyncio.sleep(2 * GRACE_SECONDS)
-    assert gateway.node.not_serving() == NO_PEER
+    assert gateway.node.health.not_serving() == NO_PEER
     four.hub.heal()
     await wait_for_outage(gateway, stays_ready=False)
-    assert (gateway.node.not_serving(), gateway.height) == (None, 1)
+    assert (gateway.node.health.not_serving(), gateway.height) == (None, 1)
 
 
 async def test_clients_leave_a_gateway_that_is_cut_off_and_the_control_plane_makes_it_unready(
@@ -194,7 +194,7 @@ async def test_clients_leave_a_gateway_that_is_cut_off_and_the_control_plane_mak
     for missed, reason in ((MAX_MISSED_BLOCKS, None), (MAX_MISSED_BLOCKS + 1, NO_PEER)):
         single.material.write_settings({"reached": gateway.height + missed})
         await eventually(lambda missed=missed: gateway.node.settings_file.content.reached == gateway.height + missed)
-        assert gateway.node.not_serving() == reason
+        assert gateway.node.health.not_serving() == reason
 
 
 async def test_a_gateway_that_hears_of_a_quorum_but_cannot_reach_it_becomes_unready(
@@ -205,5 +205,5 @@ async def test_a_gateway_that_hears_of_a_quorum_but_cannot_reach_it_becomes_unre
     monkeypatch.setattr(
         four.hub, "linked", lambda one, other: {one.peer_id, other.peer_id} not in broken and is_linked(one, other)
     )
-    await eventually(lambda: gateway.node.not_serving() == NOT_COMPARED, seconds=60)
-    assert gateway.node.availability.outage() is None
+    await eventually(lambda: gateway.node.health.not_serving() == NOT_COMPARED, seconds=60)
+    assert gateway.node.health.availability.outage() is None

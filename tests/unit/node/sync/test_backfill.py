@@ -154,7 +154,7 @@ async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
     assert 9 <= gateway.node.ledger.first_height <= 12
     first = alone.nodes["v0"].node.ledger
     async with gateway.client() as client:
@@ -191,7 +191,7 @@ async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_it
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
 
     async def is_busy(_peer_id: str, _payload: bytes) -> bytes:
         raise Busy("too many questions")
@@ -230,7 +230,7 @@ async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_bloc
     while alone.nodes["v0"].height < 15:
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 15 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 15 and gateway.node.health.not_ready() is None, what="the gateway")
     assert gateway.node.ledger.start_height == 15
     async with gateway.client() as client:
         (again,) = await client.submit(entered)
@@ -262,7 +262,7 @@ async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pendin
     alone.hub.heal()
     (late,) = await alone.start("g0", roles=("gateway",))
     await eventually(lambda: late.node.ledger.receipt(waiting[0].action_id), what="the action that waited")
-    await eventually(lambda: late.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: late.node.health.not_ready() is None, what="the gateway")
     assert late.node.ledger.start_height > 3
     await eventually(lambda: late.node.ledger.chain == alone.nodes["v0"].node.ledger.chain, what="the same chain")
     # The receipt of the other action is pruned. If the action was gossiped again, it fails with already_exists.
@@ -301,9 +301,9 @@ async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
     await alone.height(2)
     await grow_and_forget(alone, late, prefix="z")
     (late,) = await alone.start("g0")
-    await eventually(lambda: UNAVAILABLE_BLOCK_REMEDY in (late.node.not_ready() or ""), what="the reason")
-    assert "block 3;" in late.node.not_ready()
-    assert late.node.not_ready().partition(", ")[2] == text_snapshot  # the lag that precedes this varies
+    await eventually(lambda: UNAVAILABLE_BLOCK_REMEDY in (late.node.health.not_ready() or ""), what="the reason")
+    assert "block 3;" in late.node.health.not_ready()
+    assert late.node.health.not_ready().partition(", ")[2] == text_snapshot  # the lag that precedes this varies
 
 
 @pytest.mark.slow

@@ -53,7 +53,7 @@ async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
     gateway.node.ledger.retention.first = 10
     async with aiohttp.ClientSession() as session:
         yield Pair(alone, session)

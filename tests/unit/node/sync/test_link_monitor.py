@@ -64,14 +64,14 @@ async def test_a_distant_leader_is_reported_until_its_link_recovers(
 async def test_a_lagging_node_says_how_fast_it_is_receiving(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         running = world.nodes["v1"]
-        await eventually(lambda: running.node.not_ready() is None)
+        await eventually(lambda: running.node.health.not_ready() is None)
         running.node.sync.record_decided(20)
         await asyncio.sleep(0.25)  # change the count between two samples
         for second in range(TRANSFER_SAMPLES + 1):
             running.network.link_overrides[peer_id("v0")] = {"received_bytes": 250_000 * second, "is_receiving": True}
             await asyncio.sleep(1)
         reason = "20 blocks behind; receiving about 2 Mbit/s from v0"
-        assert running.node.not_ready() == reason
+        assert running.node.health.not_ready() == reason
         assert reason in running.node.progress.verdict().message
 
 

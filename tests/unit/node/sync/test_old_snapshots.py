@@ -41,7 +41,7 @@ async def starts(running: RunningNode, *heights: int) -> list[int]:
 
 async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone: MemoryWorld, validator: RunningNode) -> None:
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 19 and gateway.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: gateway.height == 19 and gateway.node.health.not_ready() is None, what="the gateway")
     assert gateway.node.ledger.first_height > 12
     for running in (validator, gateway):
         assert await starts(running, 5, 11, 17, 1000) == [0, 6, 12, 18]

@@ -82,7 +82,7 @@ async def test_the_status_tracks_members_starting_before_the_first_block(tmp_pat
                 members = NodeStatus.from_json(await client.status()).members
             return {member.node_id: (member.height, member.in_step) for member in members}
 
-        await eventually(lambda: world.nodes["v0"].node.not_ready() is None)
+        await eventually(lambda: world.nodes["v0"].node.health.not_ready() is None)
         assert await seen() == {"v1": (0, True), "v2": (0, True), "v3": (0, False)}
         await world.commit("v0", registrations(1)[1])
         assert [is_there for _, is_there in (await seen()).values()] == [True, True, False]

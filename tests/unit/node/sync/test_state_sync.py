@@ -253,7 +253,7 @@ async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_cha
     _, entered = registrations(1, prefix="b")
     await alone.commit("g0", entered)
     await alone.height(14)
-    await eventually(lambda: joined.node.not_ready() is None, what="the gateway")
+    await eventually(lambda: joined.node.health.not_ready() is None, what="the gateway")
     assert joined.node.ledger.chain == alone.nodes["v0"].node.ledger.chain
     await joined.stop()
     (again,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
