@@ -95,7 +95,7 @@ async def _run(
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
     from agentworld_node.place import wait_for_own_settings
-    from agentworld_node.sync.snapshot_recovery import recover_snapshot
+    from agentworld_node.snapshots.recovery import recover_snapshot
     from agentworld_node.util.lazy_sandbox import LazySandbox
 
     access = None

@@ -16,8 +16,8 @@ from agentworld_client.util.os_errors import system_refused
 from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import World, parse_manifest
-from agentworld_node.ledger.blocks import BACKUP_STANDING
 from agentworld_node.ledger.data_dir import read_world
+from agentworld_node.ledger.stored_facts import BACKUP_STANDING
 from agentworld_supervisor import layout
 from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.world_dir import WorldDir

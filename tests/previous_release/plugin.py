@@ -14,7 +14,17 @@ from pathlib import Path
 
 import pytest
 
-MOVED = {"agentworld_node.cli": "agentworld_cli", "agentworld_node.supervisor": "agentworld_supervisor"}
+MOVED = {
+    "agentworld_node.cli": "agentworld_cli",
+    "agentworld_node.supervisor": "agentworld_supervisor",
+    "agentworld_node.ledger.kept_snapshots": "agentworld_node.snapshots.kept",
+    "agentworld_node.sync.snapshot_builder": "agentworld_node.snapshots.replay",
+    "agentworld_node.backup.snapshot_rebuild": "agentworld_node.snapshots.replay",
+    "agentworld_node.sync.snapshot_finder": "agentworld_node.snapshots.finder",
+    "agentworld_node.backup.snapshot_upload": "agentworld_node.snapshots.upload",
+    "agentworld_node.sync.past_states": "agentworld_node.snapshots.past_states",
+    "agentworld_node.sync.snapshot_recovery": "agentworld_node.snapshots.recovery",
+}
 """Private modules and packages that the tests of a release import under an old name."""
 ALLOWED = pytest.StashKey[dict[str, str]]()
 

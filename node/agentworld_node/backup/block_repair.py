@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from agentworld_client.bucket.source import BucketSource
@@ -13,7 +13,6 @@ from agentworld_core.errors import NotFound, StateMismatch
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_node.backup.segment_writer import writes_segments
-from agentworld_node.backup.snapshot_rebuild import rebuild_snapshot
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
@@ -29,6 +28,8 @@ class BlockRepairer:
 
     ledger: Ledger
     bucket: BucketUploader
+    rebuild_snapshot: Callable[[Sequence[str]], Awaitable[bool]]
+    """Rebuilds a recent snapshot that has one of the given blobs, and returns whether there was one."""
 
     def __post_init__(self) -> None:
         # A retry does not repeat a search through all headers. None stands for a blob that was not found.
@@ -39,7 +40,7 @@ class BlockRepairer:
 
         Returns the blobs that are still damaged. A certificate that was replaced by another is not.
         """
-        if self.bucket.is_configured and await rebuild_snapshot(self.bucket, blob_ids=blob_ids):
+        if self.bucket.is_configured and await self.rebuild_snapshot(blob_ids):
             blob_ids = await asyncio.to_thread(self.ledger.missing_or_corrupt, blob_ids)
         if not (self.bucket.is_configured and writes_segments(self.ledger)):
             return list(blob_ids)

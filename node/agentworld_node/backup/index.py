@@ -43,10 +43,10 @@ from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node.backup.blob_upload import list_blobs_to_upload, scan_missing_blobs, upload_blobs
 from agentworld_node.backup.schedule import Turn
 from agentworld_node.backup.segment_writer import writes_segments
-from agentworld_node.backup.snapshot_upload import SnapshotUploader
 from agentworld_node.backup.verified_pages import VerifiedPages
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.snapshots.upload import SnapshotUploader
 
 # The maximum delay between writing an index page and reading it back.
 READ_BACK_DELAY_SECONDS = 0.5

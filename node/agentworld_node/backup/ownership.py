@@ -266,11 +266,11 @@ class BucketOwnership:
             view.waited_seconds = 0.0  # a new owner gets the whole time to object
         view.owners, view.standing = owners, standing
         if instance.is_restored and stored != standing.value and not self._ledger.write_problem:
-            await self._ledger.save_backup_standing(f"{instance.id} {standing.value}")
+            await self._ledger.facts.save_backup_standing(f"{instance.id} {standing.value}")
 
     def _stored_standing(self) -> str:
         """Return the last standing of a restored instance on this volume, in any bucket, or an empty string."""
-        instance_id, _, standing = self._ledger.backup_standing.partition(" ")
+        instance_id, _, standing = self._ledger.facts.backup_standing.partition(" ")
         return standing if instance_id == self._view.instance.id else ""
 
     async def _inheritable_height(self, store: ObjectStore) -> int:

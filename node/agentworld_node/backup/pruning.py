@@ -34,11 +34,11 @@ from agentworld_node.backup.hash_index import HashIndex, Table
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.reader import FIELD, RESTORE_OBJECTS
 from agentworld_node.backup.segment_writer import writes_segments
-from agentworld_node.backup.snapshot_upload import SnapshotUploader
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.backup.verified_pages import VerifiedPages, count_pages, divergent_history_error
 from agentworld_node.backup.verified_segments import blob_ids_of, verify_segments
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.snapshots.upload import SnapshotUploader
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import sleep_aligned
 

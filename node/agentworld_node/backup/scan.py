@@ -39,8 +39,8 @@ from agentworld_node.backup.bucket_state import location_of
 from agentworld_node.backup.index import BucketIndex
 from agentworld_node.backup.read_back import ReadBack
 from agentworld_node.backup.segment_writer import find_gaps
-from agentworld_node.backup.snapshot_upload import INTERVALS_PER_STEP, SnapshotUploader
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.snapshots.upload import INTERVALS_PER_STEP, SnapshotUploader
 from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
@@ -104,7 +104,7 @@ class BucketScanner:
 
     def __init__(self, ledger: Ledger):
         self._ledger = ledger
-        self._record = parse_record(ledger.backup_scan)
+        self._record = parse_record(ledger.facts.backup_scan)
         self._scanned_spec: ObjectStoreSpec | None = None
         self._last: _Scan | None = None
         self._scan: asyncio.Task[None] | None = None
@@ -181,7 +181,7 @@ class BucketScanner:
 
     async def _save(self) -> None:
         if not self._ledger.write_problem:
-            await self._ledger.save_backup_scan(self._record.encode())
+            await self._ledger.facts.save_backup_scan(self._record.encode())
 
     async def check_key(self, store: ObjectStore, digest: str) -> None:
         """Write an object if the access key has changed, or an idle world would not notice that it is read-only."""

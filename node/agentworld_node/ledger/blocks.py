@@ -34,25 +34,20 @@ from agentworld_core.messages import (
     WorldEvent,
 )
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.storage.world_file import BlobRef, BlockRow, DirectoryRow, WorldFile
+from agentworld_node.storage.world_file import FIRST, BlobRef, BlockRow, DirectoryRow, WorldFile
 
 log = logging.getLogger(__name__)
 
 NO_RECEIPTS = receipts_blob(())[0]
 """The content id of the empty receipt list. All blocks without actions share this blob."""
 
-GENESIS, FIRST, BEGUN_AT = "genesis", "first", "begun_at"
+GENESIS, BEGUN_AT = "genesis", "begun_at"
 """Keys in the ``facts`` table.
 
-``GENESIS`` is the hash of the genesis. ``FIRST`` is the height of the first block that this node has: all blocks from
-there to the tip are stored, and any rows below it are waiting to be deleted. ``BEGUN_AT`` is the height at which this
-node's ledger started, either 1 or the height of a snapshot; the node has not executed the earlier blocks.
+``GENESIS`` is the hash of the genesis. ``BEGUN_AT`` is the height at which this node's ledger started, either 1 or the
+height of a snapshot; the node has not executed the earlier blocks.
 """
 
-BACKUP_SCAN = "backup_scan"
-"""The key in the ``facts`` table for ``Ledger.backup_scan``. If it is lost, the scans start over."""
-BACKUP_STANDING = "backup_standing"
-"""The key in the ``facts`` table for ``Ledger.backup_standing``. If it is lost, the node only waits longer."""
 FAILING_RULES = "failing_rules"
 """The key in the ``facts`` table for ``FailingRules.encoded``. It is only diagnostic, so it may be lost."""
 

@@ -17,17 +17,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from agentworld_core.dataclass import dataclass
-from agentworld_node.ledger.blocks import (
-    BEGUN_AT,
-    FIRST,
-    GENESIS,
-    has_snapshot,
-    read_block,
-)
+from agentworld_node.ledger.blocks import BEGUN_AT, GENESIS, has_snapshot, read_block
 from agentworld_node.ledger.resume_point import ResumePoint
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.world_file import WorldFile, split_content
+from agentworld_node.storage.world_file import FIRST, WorldFile, split_content
 
 log = logging.getLogger(__name__)
 

@@ -68,12 +68,9 @@ from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
-    BACKUP_SCAN,
-    BACKUP_STANDING,
     BEGUN_AT,
     BUNDLE_PREFIX,
     FAILING_RULES,
-    FIRST,
     GENESIS,
     block_refs,
     decode_bundle,
@@ -100,12 +97,12 @@ from agentworld_node.ledger.records import (
 )
 from agentworld_node.ledger.recovery import Recovery, explain_mismatch
 from agentworld_node.ledger.retention import Retention
-from agentworld_node.ledger.scrub_record import ScrubRecord
+from agentworld_node.ledger.stored_facts import StoredFacts
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import SignedMessage
-from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
+from agentworld_node.storage.world_file import FIRST, BlobEntry, BlockRow, DirectoryRow
 from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
@@ -168,11 +165,6 @@ class Ledger:
         self._stored_failures: str = data_dir.world.fact(FAILING_RULES) or "[]"
         self.failing_rules = FailingRules(self._stored_failures)
         self.fuel_peaks = FuelPeaks()
-        self.backup_scan: str = data_dir.world.fact(BACKUP_SCAN) or ""
-        """The result of the last scan of the bucket, as ``ScanRecord`` encodes it."""
-        self.backup_standing: str = data_dir.world.fact(BACKUP_STANDING) or ""
-        """Whether a restored node owned its backup when it last looked, as ``BucketOwnership`` encodes it."""
-        self.scrub_record = ScrubRecord.read(data_dir.world)
         self._commit_lock = asyncio.Lock()
         self._vote_marker_lock = asyncio.Lock()
         self._history_lock = (
@@ -189,6 +181,7 @@ class Ledger:
             None  # deletes old snapshots and blocks; it may wait for other nodes
         )
         self.persistence = Persistence(data_dir, files)
+        self.facts = StoredFacts(data_dir.world, self.persistence)
         self.persistence.space.snapshot_bytes = lambda: self.chain.tree.weight
         data_dir.world.on_damaged = self.fail  # the next start salvages the readable data
         self._rekey: tuple[int, Directory] | None = None
@@ -273,21 +266,6 @@ class Ledger:
         """
         self._rekey = (height, directory)
         self.chain = self._with_scheduled_rekey(self.chain)
-
-    async def save_backup_scan(self, record: str) -> None:
-        """Store ``backup_scan``."""
-        await self.persistence.write(lambda: self._world.set_facts(**{BACKUP_SCAN: record}))
-        self.backup_scan = record
-
-    async def save_backup_standing(self, standing: str) -> None:
-        """Store ``backup_standing``."""
-        await self.persistence.write(lambda: self._world.set_facts(**{BACKUP_STANDING: standing}))
-        self.backup_standing = standing
-
-    async def save_scrub_record(self, record: ScrubRecord) -> None:
-        """Store ``scrub_record``."""
-        await self.persistence.write(lambda: record.write(self._world))
-        self.scrub_record = record
 
     def _with_scheduled_rekey(self, chain: ChainState) -> ChainState:
         """Return the chain with its validators replaced, if ``schedule_rekey`` has set that up for the chain's height.

@@ -17,7 +17,6 @@ from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 from agentworld_node.ledger.blocks import (
-    FIRST,
     GENESIS,
     find_block_row,
     find_snapshot,
@@ -29,7 +28,7 @@ from agentworld_node.ledger.blocks import (
 from agentworld_node.ledger.data_dir import find_data_dir, read_world
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFailed
-from agentworld_node.storage.world_file import BlockRow
+from agentworld_node.storage.world_file import FIRST, BlockRow
 
 
 class DataDirSource:

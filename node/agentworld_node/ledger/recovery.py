@@ -26,10 +26,10 @@ from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import BlockBundle, Directory, Equivocation, Genesis, Revocation, WorldBlock
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, read_block, read_bundle
+from agentworld_node.ledger.blocks import BEGUN_AT, read_block, read_bundle
 from agentworld_node.ledger.records import EVIDENCE, RECORD_LIMIT, REVOCATION
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
-from agentworld_node.storage.world_file import BlockRow, WorldFile
+from agentworld_node.storage.world_file import FIRST, BlockRow, WorldFile
 
 log = logging.getLogger(__name__)
 

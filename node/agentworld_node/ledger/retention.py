@@ -19,7 +19,6 @@ from functools import partial
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.ledger.blocks import (
     ARCHIVED,
-    FIRST,
     NO_RECEIPTS,
     block_refs,
     read_block,
@@ -27,10 +26,10 @@ from agentworld_node.ledger.blocks import (
     snapshot_blobs,
     stored_manifest,
 )
-from agentworld_node.ledger.kept_snapshots import KeptSnapshots
 from agentworld_node.ledger.persistence import Persistence
+from agentworld_node.snapshots.kept import KeptSnapshots
 from agentworld_node.storage.errors import StorageFull
-from agentworld_node.storage.world_file import BlockRow, WorldFile
+from agentworld_node.storage.world_file import FIRST, BlockRow, WorldFile
 
 log = logging.getLogger(__name__)
 

@@ -14,13 +14,7 @@ from pathlib import Path
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import BlockBundle
-from agentworld_node.ledger.blocks import (
-    BEGUN_AT,
-    BUNDLE_PREFIX,
-    FIRST,
-    put_parts,
-    read_receipts,
-)
+from agentworld_node.ledger.blocks import BEGUN_AT, BUNDLE_PREFIX, put_parts, read_receipts
 from agentworld_node.ledger.copy_job import (
     BLOCK_PREFIX,
     CopyJob,
@@ -39,7 +33,7 @@ from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.ledger.resume_point import ResumePoint
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.startup_progress import StartupProgress
-from agentworld_node.storage.world_file import WORLD_DB, WorldFile, split_content
+from agentworld_node.storage.world_file import FIRST, WORLD_DB, WorldFile, split_content
 
 log = logging.getLogger(__name__)
 

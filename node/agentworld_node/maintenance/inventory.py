@@ -18,17 +18,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
-from agentworld_node.ledger.blocks import (
-    BEGUN_AT,
-    FIRST,
-    GENESIS,
-    block_refs,
-    find_later_successes,
-    read_block,
-    read_receipts,
-)
+from agentworld_node.ledger.blocks import BEGUN_AT, GENESIS, block_refs, find_later_successes, read_block, read_receipts
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.storage.world_file import BlobRef, BlockRow, WorldFile
+from agentworld_node.storage.world_file import FIRST, BlobRef, BlockRow, WorldFile
 
 UNREFERENCED = "unreferenced"
 _TABLES = """

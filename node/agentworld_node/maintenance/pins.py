@@ -27,11 +27,11 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import is_hash
 from agentworld_core.ledger.snapshot import MANIFEST_LIMIT
 from agentworld_core.messages import SnapshotManifest
-from agentworld_node.ledger.blocks import FIRST, block_refs, find_block_row, read_block
+from agentworld_node.ledger.blocks import block_refs, find_block_row, read_block
 from agentworld_node.ledger.data_dir import DataDir, check_data_dir, read_world
 from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.format_v1 import needs_migration
-from agentworld_node.storage.world_file import WORLD_DB, BlobRef, Pin, WorldFile
+from agentworld_node.storage.world_file import FIRST, WORLD_DB, BlobRef, Pin, WorldFile
 
 MAX_NOTE_LENGTH = 200
 

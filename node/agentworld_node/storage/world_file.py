@@ -55,6 +55,9 @@ WORLD_DB = "world.sqlite"
 """The file name of the world database in a data directory."""
 FORMAT = 2
 """The format version of the data directory, stored in the database's ``user_version``. Format 1 had no such file."""
+FIRST = "first"
+"""A key in the ``facts`` table: the height of the first block that this node has. All blocks from there to the tip are
+stored, and any rows below it are waiting to be deleted."""
 EXAMINED, EXAMINED_FIRST, EXAMINED_LAST = "examined", "examined_first", "examined_last"
 """Keys in the ``facts`` table: the end of the first range of heights that ``KeptSnapshots`` has examined, and both ends
 of the second range."""

@@ -53,7 +53,7 @@ class BlobRepairer:
     blocks: BlockRepairer | None = None
 
     def __post_init__(self) -> None:
-        record = self.ledger.scrub_record
+        record = self.ledger.facts.scrub_record
         self._position, self._urgent_rounds = record.position, record.urgent_rounds
         self._damaged = dict.fromkeys(record.blobs)  # blobs whose heights are unknown
         self._damaged_at: dict[int, list[str]] = {height: [] for height in record.heights}
@@ -100,8 +100,8 @@ class BlobRepairer:
                 heights=tuple(self._damaged_at),
                 blobs=tuple(self._damaged),
             )
-            if record != self.ledger.scrub_record and not self.ledger.write_problem:
-                await self.ledger.save_scrub_record(record)
+            if record != self.ledger.facts.scrub_record and not self.ledger.write_problem:
+                await self.ledger.facts.save_scrub_record(record)
 
     # Repair
 

@@ -15,9 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.backup import snapshot_upload, uploader
+from agentworld_node.backup import uploader
 from agentworld_node.backup.schedule import Backlog, Turn
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.snapshots import upload as snapshot_upload
 from tests.integration.buckets import create_uploader
 from tests.unit.node.maintenance.data_dirs import long_chain
 

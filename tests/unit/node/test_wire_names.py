@@ -34,17 +34,9 @@ from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.network import instance_guard, lookup
 from agentworld_node.network.interface import PeerRefused, PeerUnavailable
+from agentworld_node.snapshots import finder as snapshot_finder
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import (
-    backfill,
-    blobs,
-    block_sync,
-    clocks,
-    genesis_check,
-    history_search,
-    snapshot_finder,
-    state_sync,
-)
+from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, history_search, state_sync
 from agentworld_node.sync.evidence import SharedEvidence
 
 

@@ -16,7 +16,7 @@ from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import EventSegment, WorldEvent
 from agentworld_node.api import events
 from agentworld_node.ledger.state_view import StateView
-from agentworld_node.sync import past_states
+from agentworld_node.snapshots import past_states
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_genesis
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.ledger.test_retention import grow, opened

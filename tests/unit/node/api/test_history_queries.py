@@ -17,7 +17,7 @@ from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.tree import StateProof, verify_proof
 from agentworld_node.api import requests
-from agentworld_node.sync import past_states
+from agentworld_node.snapshots import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import MemoryWorld, RunningNode

@@ -221,7 +221,7 @@ async def test_damage_belongs_to_its_bucket_even_after_a_restart(backed_up: Site
     site, genesis_hash = backed_up, backed_up.node.ledger.genesis_hash
     site.first.refused_name = f"{genesis_hash}/blobs/{genesis_hash}.gz"
     site.first.objects.put(site.first.refused_name, b"")
-    await eventually(lambda: "damaged" in site.node.ledger.backup_scan and site.status().bucket_damaged)
+    await eventually(lambda: "damaged" in site.node.ledger.facts.backup_scan and site.status().bucket_damaged)
     site.other.is_open.clear()
     await site.configure(OTHER)
     assert site.bucket_fields() == UNKNOWN

@@ -173,7 +173,7 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     ledger: Any = SimpleNamespace(
         genesis=SimpleNamespace(world_id="aurora", parameters=SimpleNamespace(snapshot_interval=256)),
         genesis_hash="cd" * 32,
-        backup_scan="",
+        facts=SimpleNamespace(backup_scan=""),
         chain=SimpleNamespace(carried=[]),
         revocations=RevocationSet(),
         first_height=1,

@@ -49,12 +49,11 @@ class Site:
             retention=SimpleNamespace(keeps_history=True),
             failure=None,
             write_problem=None,
-            backup_standing="",
-            backup_scan="",
+            facts=SimpleNamespace(backup_standing="", backup_scan=""),
             block_hash=lambda _: None,
         )
-        self.ledger.save_backup_standing = AsyncMock(
-            side_effect=functools.partial(setattr, self.ledger, "backup_standing")
+        self.ledger.facts.save_backup_standing = AsyncMock(
+            side_effect=functools.partial(setattr, self.ledger.facts, "backup_standing")
         )
         self.settings = settings_of(storage=StorageSpec(object_store=SPEC), instance=instance)
         self.store, self.before_request = ObjectStore(objects), AsyncMock()

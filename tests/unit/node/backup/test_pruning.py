@@ -38,10 +38,10 @@ from agentworld_node.backup import (
 )
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.maintenance.check import check
+from agentworld_node.snapshots.recovery import recover_snapshot
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync import bucket_fallback
 from agentworld_node.sync.backfill import HistoryFetcher
-from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.api.routes import ROUTES, ask_over
 from tests.unit.node.api.test_rate_limits import several
 from tests.unit.node.backup.test_uploader import SPEC, write_key

@@ -12,7 +12,8 @@ from obstore.store import MemoryStore
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import NotFound
-from agentworld_node.sync import backfill, bucket_fallback, snapshot_builder
+from agentworld_node.snapshots import replay as snapshot_builder
+from agentworld_node.sync import backfill, bucket_fallback
 from tests.unit.node.backup.test_uploader import store, use, write_key  # noqa: F401 - a fixture
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld

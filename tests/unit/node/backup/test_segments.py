@@ -20,7 +20,7 @@ from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.restore_point import find_restore_point
 from agentworld_core.errors import NotFound, TooLarge
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup import index, segment_index, segment_writer, snapshot_upload
+from agentworld_node.backup import index, segment_index, segment_writer
 from agentworld_node.backup.index import BucketIndex, DivergentHistory
 from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Turn
@@ -28,6 +28,7 @@ from agentworld_node.backup.segment_index import SegmentIndex
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.backup.verified_segments import verify_segments
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.snapshots import upload as snapshot_upload
 from agentworld_node.storage.errors import BucketUnavailable
 from tests.unit.core.world.agents import register
 from tests.unit.node.backup.test_uploader import SPEC
@@ -132,7 +133,7 @@ def bucket(
 
 async def scan(node: BucketIndex) -> str:
     """Run the first scan of a new node, and return the damage that remains."""
-    node.needs_scan, node.ledger.backup_scan = False, ""
+    node.needs_scan, node.ledger.facts.backup_scan = False, ""
     await node.load()
     scanner = BucketScanner(node.ledger)
     await scanner.scan(node, SPEC)

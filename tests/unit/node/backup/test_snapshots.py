@@ -12,10 +12,11 @@ import pytest
 from agentworld_client.bucket import object_store, page_reader
 from agentworld_client.bucket.layout import Row, encode_page, page_name
 from agentworld_client.bucket.snapshot_search import find_snapshot
-from agentworld_node.backup import blob_upload, index, snapshot_upload
+from agentworld_node.backup import blob_upload, index
 from agentworld_node.backup import scan as scan_module
 from agentworld_node.backup.index import BucketIndex
 from agentworld_node.backup.scan import BucketScanner, parse_record
+from agentworld_node.snapshots import upload as snapshot_upload
 from tests.unit.node.backup import test_segments
 from tests.unit.node.backup.test_scan import both_layouts, damage
 from tests.unit.node.backup.test_segments import Bucket, chain, scan
@@ -108,7 +109,7 @@ async def test_old_snapshots_that_appear_later_are_uploaded_once(
     monkeypatch.setattr(type(node.ledger.retention), "oldest_snapshot", 15)
     monkeypatch.setattr(node.ledger.kept, "next_to_build", lambda: 9)
     sweep = asyncio.create_task(BucketScanner(node.ledger).sweep(node))
-    await eventually(lambda: parse_record(node.ledger.backup_scan).swept == 8)
+    await eventually(lambda: parse_record(node.ledger.facts.backup_scan).swept == 8)
     assert await node.snapshots.listed(18) == [6, 3]
     monkeypatch.setattr(node.ledger.kept, "next_to_build", lambda: None)
     await sweep

@@ -23,8 +23,9 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
-from agentworld_node.backup import index, scan, schedule, segment_index, segment_writer, snapshot_upload, uploader
+from agentworld_node.backup import index, scan, schedule, segment_index, segment_writer, uploader
 from agentworld_node.consensus import validator
+from agentworld_node.snapshots import upload as snapshot_upload
 from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, registrations, settings_of

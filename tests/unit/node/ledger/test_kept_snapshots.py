@@ -10,13 +10,13 @@ import pytest
 
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_core.ledger import snapshot
-from agentworld_node.ledger import kept_snapshots
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.copy import copy_data_dir
 from agentworld_node.maintenance.gc import collect
 from agentworld_node.maintenance.repair import repair
+from agentworld_node.snapshots import kept as kept_snapshots
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.maintenance.data_dirs import change, fill, snapshot_of

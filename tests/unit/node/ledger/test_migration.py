@@ -17,7 +17,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
-from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS
+from agentworld_node.ledger.blocks import BEGUN_AT, GENESIS
 from agentworld_node.ledger.data_dir import DataDir, read_votes, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
@@ -25,7 +25,7 @@ from agentworld_node.ledger.salvage import salvage
 from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
-from agentworld_node.storage.world_file import WORLD_DB, WorldFile
+from agentworld_node.storage.world_file import FIRST, WORLD_DB, WorldFile
 from tests.foreign_files import changed_files, scatter_foreign_files
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action

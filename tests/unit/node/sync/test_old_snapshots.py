@@ -10,8 +10,8 @@ import pytest
 
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_core.errors import NotFound
-from agentworld_node.sync import snapshot_builder
-from agentworld_node.sync.snapshot_finder import FIND_SNAPSHOT
+from agentworld_node.snapshots import replay as snapshot_builder
+from agentworld_node.snapshots.finder import FIND_SNAPSHOT
 from tests.unit.node.ledger.test_kept_snapshots import every_other_snapshot, remove_kept_snapshots
 from tests.unit.node.running import MemoryWorld, RunningNode
 from tests.unit.node.sync.test_state_sync import grow

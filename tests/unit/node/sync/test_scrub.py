@@ -61,9 +61,9 @@ async def test_a_start_reads_only_the_newest_blocks_and_the_round_resumes(start:
     async with start() as repairer:
         await eventually(lambda: repairer.is_intact)
         assert heights_read(repairer) == {1, 19, 20}
-        await eventually(lambda: repairer.ledger.scrub_record.position == 10)
+        await eventually(lambda: repairer.ledger.facts.scrub_record.position == 10)
     async with start() as repairer:
-        await eventually(lambda: repairer.ledger.scrub_record.position == 0)
+        await eventually(lambda: repairer.ledger.facts.scrub_record.position == 0)
         assert heights_read(repairer) == {*range(1, 11), 19, 20}
 
 
@@ -75,12 +75,12 @@ async def test_damage_is_remembered_until_it_is_repaired(start: Callable, is_rep
     async with start(lose=(9,)) as repairer:
         if is_reported:
             repairer.ledger.on_damaged(blob_id)
-        await eventually(lambda: repairer.ledger.scrub_record.heights == (9,))
+        await eventually(lambda: repairer.ledger.facts.scrub_record.heights == (9,))
     async with start() as repairer:
         await eventually(lambda: repairer.is_intact or (repairer.missing and repairer._has_checked_newest))
         assert (repairer.is_intact, repairer.missing) == (False, 1)
         await repairer.ledger.store_blobs([blob])
-        await eventually(lambda: repairer.is_intact and not repairer.ledger.scrub_record.heights)
+        await eventually(lambda: repairer.is_intact and not repairer.ledger.facts.scrub_record.heights)
 
 
 async def test_a_damaged_blob_that_no_block_needs_is_forgotten(start: Callable) -> None:

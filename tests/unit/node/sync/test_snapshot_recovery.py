@@ -12,8 +12,8 @@ from agentworld_core.access import AccessPolicy
 from agentworld_node.access_file import AccessFile
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Network
+from agentworld_node.snapshots.recovery import recover_snapshot
 from agentworld_node.storage.errors import HistoryMissing
-from agentworld_node.sync.snapshot_recovery import recover_snapshot
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
 from tests.unit.node.maintenance.data_dirs import files_below
 from tests.unit.node.material import identity, registrations
@@ -93,7 +93,7 @@ async def test_recovery_follows_the_libp2p_setting_of_the_world(
         spoken.append(libp2p())
         return alone.network("g0")
 
-    monkeypatch.setattr("agentworld_node.sync.snapshot_recovery.TlsNetwork", network)
+    monkeypatch.setattr("agentworld_node.snapshots.recovery.TlsNetwork", network)
     await alone.nodes["v0"].stop()
     for says in (True, False):
         alone.material.write_settings({"network": {"libp2p": says}})

@@ -17,11 +17,11 @@ from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.access_file import AccessFile
 from agentworld_node.backup.reader import BucketReader
-from agentworld_node.backup.snapshot_rebuild import rebuild_snapshot
 from agentworld_node.config_files import read_genesis, read_peers, watch_settings
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.snapshots.replay import rebuild_snapshot
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester

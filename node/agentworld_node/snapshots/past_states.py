@@ -22,9 +22,9 @@ from agentworld_core.messages import WorldBlock, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.state_view import StateView
+from agentworld_node.snapshots.finder import SnapshotFinder
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.sync.backfill import HistoryFetcher
-from agentworld_node.sync.snapshot_finder import SnapshotFinder
 
 log = logging.getLogger(__name__)
 

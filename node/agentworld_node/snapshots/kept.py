@@ -16,8 +16,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.snapshot import is_worth_keeping
 from agentworld_core.messages import SnapshotManifest
-from agentworld_node.ledger.blocks import FIRST
-from agentworld_node.storage.world_file import EXAMINED, EXAMINED_FIRST, EXAMINED_LAST, WorldFile
+from agentworld_node.storage.world_file import EXAMINED, EXAMINED_FIRST, EXAMINED_LAST, FIRST, WorldFile
 
 MIN_SNAPSHOT_BYTES = 16 * 1024
 """A smaller snapshot counts as this size. With a short interval, it would save only the replay of a few blocks."""

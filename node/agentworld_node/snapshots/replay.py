@@ -1,25 +1,34 @@
-"""Compute the kept snapshots that a node lacks, in the background, by replaying the events of its blocks.
+"""Compute missing or damaged snapshots by replaying the events of blocks.
 
-They are missing after an upgrade or a backfill, and when a blob is damaged. The progress is stored after each snapshot
-interval, so the work is done once, and a restart resumes at the last kept snapshot.
+Kept snapshots are missing after an upgrade or a backfill, and ``SnapshotBuilder`` computes them in the background. It
+stores its progress after each snapshot interval, so a restart resumes at the last kept snapshot.
+
+``rebuild_snapshot`` is for a recent snapshot, without which a node that has pruned cannot start. It must work before
+the node has peers or a state, and so reads only from the bucket.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from functools import partial
 
+from agentworld_client.audit.history import state_at
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.backoff import Backoff
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError
+from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.snapshot import EncodedSnapshot, build_snapshot
+from agentworld_core.messages import WorldBlock
 from agentworld_core.world.tree import Tree
+from agentworld_node.backup.reader import BucketReader
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.state_view import StateView
-from agentworld_node.sync.past_states import PastStates
+from agentworld_node.snapshots.past_states import PastStates
+from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +69,7 @@ class SnapshotBuilder:
             kept.damaged.discard(damaged_height)  # if the repair fails, the next scrub reports it again
             if damaged_height >= self.ledger.first_height:
                 repaired = await self._state_at(damaged_height)
-                await self._keep(await asyncio.to_thread(self._build, repaired, since=Tree.empty()))
+                await self._keep(await asyncio.to_thread(_encode, self.ledger, repaired.tree, damaged_height))
                 log.info("repaired the snapshot at height %d", damaged_height)
         state = None
         while not self.ledger.write_problem and (height := kept.next_to_build()) is not None:
@@ -85,15 +94,56 @@ class SnapshotBuilder:
         return state
 
     def _build_if_worth_keeping(self, state: StateView) -> EncodedSnapshot | None:
-        snapshot = self._build(state, since=state.tree)  # encodes only the chunks that changed since the last call
+        # This encodes only the chunks that have changed since the last call.
+        snapshot = _encode(self.ledger, state.tree, state.height, since=state.tree)
         if not self.ledger.kept.should_keep(snapshot.manifest):
             return None
         if self.ledger.kept.new_blobs(snapshot.manifest).keys() <= snapshot.blobs.keys():
             return snapshot
-        return self._build(state, since=Tree.empty())
+        return _encode(self.ledger, state.tree, state.height)
 
-    def _build(self, state: StateView, *, since: Tree) -> EncodedSnapshot:
-        return build_snapshot(state.tree, world_id=self.ledger.genesis.world_id, height=state.height, since=since)
+
+async def rebuild_snapshot(bucket: BucketReader, blob_ids: Collection[str] | None = None) -> bool:
+    """Rebuild the newest snapshot whose block the bucket has, and return whether there was one.
+
+    With ``blob_ids``, only a snapshot that has one of them counts.
+    """
+    for block in await asyncio.to_thread(_find_snapshots, bucket.ledger, blob_ids):
+        if await bucket.request(partial(_rebuild, bucket.ledger, block)):
+            return True
+    return False
+
+
+def _find_snapshots(ledger: Ledger, blob_ids: Collection[str] | None) -> list[WorldBlock]:
+    blocks = list[WorldBlock]()
+    try:
+        for block in itertools.islice(ledger.snapshot_blocks(), ledger.retention.snapshots):
+            parts = set(ledger.snapshot_blobs(block))
+            if blob_ids is None or not parts.isdisjoint(blob_ids):
+                blocks.append(block)
+    except (BlobNotFound, BlobCorrupt) as error:
+        log.info("a header must be repaired before its snapshot: %s", error)
+    return blocks
+
+
+async def _rebuild(ledger: Ledger, block: WorldBlock, source: BucketSource) -> bool:
+    tip = await source.tip()
+    if tip is None or tip.height < block.height:
+        return False
+    tree = await state_at(source, ledger.genesis, block.height)
+    snapshot = await asyncio.to_thread(_encode, ledger, tree, block.height)
+    if snapshot.snapshot_ref != block.snapshot_ref:
+        raise StateMismatch("the bucket's blocks lead to another state", field="height", value=block.height)
+    for blob_id in await asyncio.to_thread(ledger.missing_or_corrupt, snapshot.blobs):
+        await ledger.store_blobs([snapshot.blobs[blob_id]])
+    log.info("rebuilt the snapshot at height %d from the bucket", block.height)
+    return True
+
+
+def _encode(ledger: Ledger, tree: Tree, height: int, *, since: Tree | None = None) -> EncodedSnapshot:
+    """Encode the snapshot of a state. It has the blobs of all chunks, or of those that have changed ``since``."""
+    base = Tree.empty() if since is None else since
+    return build_snapshot(tree, world_id=ledger.genesis.world_id, height=height, since=base)
 
 
 @asynccontextmanager
