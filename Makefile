@@ -111,7 +111,7 @@ ifeq ($(AREA),)
 # A release is tested with the newest Kubernetes, which only the build from source has.
 long: export CLUSTER_BUILD = source
 endif
-long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, faults, consensus, keys or rules for a part
+long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, faults, consensus, keys, edits or rules for a part
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools old-sqlite minio REQUIRE=1
 	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
@@ -188,15 +188,21 @@ simulate-nodes: setup ## Simulated worlds of whole nodes on all cores: SEEDS=100
 	@$(BIN)/python -m tests.simulation.nodes $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) \
 	  $(if $(FROM),--from $(FROM)) $(if $(BUG),--bug $(BUG)) $(ARGS)
 
+.PHONY: simulate-backups
+simulate-backups: setup ## Random stops, copies and restores on all cores: SEEDS=300 FROM=0; or one: SEED=7 TRACE=1
+	@$(BIN)/python -m tests.simulation.nodes.backups $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) \
+	  $(if $(FROM),--from $(FROM)) $(if $(TRACE),--trace $(TRACE)) $(if $(BUG),--bug $(BUG)) $(ARGS)
+
 .PHONY: simulate-control
 simulate-control: setup ## Random edits of a World on all cores: SEEDS=500 FROM=0; or one: SEED=7 TRACE=1 SHRINK=1
 	@$(BIN)/python -m tests.simulation.control $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) \
 	  $(if $(FROM),--from $(FROM)) $(if $(TRACE),--trace $(TRACE)) $(if $(SHRINK),--shrink) $(if $(BUG),--bug $(BUG)) $(ARGS)
 
 .PHONY: mutations
-mutations: setup ## Inject each known bug into the three simulators, and report how many seeds detect it
+mutations: setup ## Inject each known bug into the simulators, and report how many seeds detect it
 	@$(BIN)/python -m tests.simulation --mutations
 	@$(BIN)/python -m tests.simulation.nodes --mutations
+	@$(BIN)/python -m tests.simulation.nodes.backups --mutations
 	@$(BIN)/python -m tests.simulation.control --mutations
 
 .PHONY: integration

@@ -38,7 +38,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: make simulate simulate-nodes simulate-control SEEDS=200 FROM=$((GITHUB_RUN_NUMBER * 200))
+      - run: make simulate simulate-nodes simulate-backups simulate-control SEEDS=200 FROM=$((GITHUB_RUN_NUMBER * 200))
 
   oldest-dependencies:
     runs-on: ubuntu-24.04

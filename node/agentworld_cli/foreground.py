@@ -125,6 +125,7 @@ async def _run(
         loop.set_exception_handler(LoopErrorHandler().handle)
         loop.add_signal_handler(signal.SIGTERM, partial(node.stop, after_seconds=drain_seconds))
         loop.add_signal_handler(signal.SIGINT, node.stop)
+        loop.add_signal_handler(signal.SIGUSR1, node.stop_after_takeover)  # only a supervisor sends it
         server = http_server(node)
         startup_server.stop_before(server)
         await node.run(

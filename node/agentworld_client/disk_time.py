@@ -8,7 +8,6 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 WARNING_SECONDS = 7 * DAY
 MAX_SECONDS = 365 * DAY
 """The longest forecast. A volume that does not grow reports it too."""
-VOLUME_REMEDY = "expand the volume or free up disk space, or enable spec.storage.pruneToBucket"
 
 
 def shortest_time_left(forecasts: Sequence[int | None]) -> int | None:

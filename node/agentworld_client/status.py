@@ -8,15 +8,18 @@ field's default, and texts and lists are truncated, because the node may be old 
 from __future__ import annotations
 
 import dataclasses
+import enum
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from agentworld_client.clock_skew import ClockSkew, find_skews
 from agentworld_client.disk_time import shortest_time_left
+from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.consensus.status import ProgressVerdict, world_verdict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import is_hash, is_key_id
+from agentworld_core.instances import ORIGINAL_ALIVE, REPLACED
 from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
 from agentworld_core.terminal import printable
@@ -26,10 +29,36 @@ ISSUER_PENDING = "pending"
 IN_SYNC, LAGGING, SYNCING = "in_sync", "lagging", "syncing"
 """A node's sync states: at the head, behind the head, or still waiting for the first response from a peer."""
 
-# Values of ``sync.reason`` that the operator and the supervisor recognize. Version 0.1.0 uses the same texts.
+# Beginnings of ``sync.reason``. Nodes before 0.6.0 report no ``sync.kind``, so these texts must stay.
 STOPPING = "stopping"
 NO_PEER = "no peer is connected"
 NOT_COMPARED = "it has not compared its revocations with a quorum of the members yet"
+
+
+class SyncKind(enum.StrEnum):
+    """The kinds of reasons why a node is not in sync, in the order in which a node checks them."""
+
+    STOPPING = enum.auto()
+    SEARCHING = enum.auto()
+    """The node's party was restored, and the other parties look for its original."""
+    DUPLICATE = enum.auto()
+    """Another instance of the node's party is alive."""
+    CANNOT_STORE = enum.auto()
+    NO_QUORUM = enum.auto()
+    NO_ANSWER = enum.auto()
+    """The node is connected, but no peer has told it the height."""
+    BEHIND = enum.auto()
+    MAY_NOT_VOTE = enum.auto()
+    VOTES_LOST = enum.auto()
+    LACKS_OLD_BLOCKS = enum.auto()
+
+
+_REASONS_OF_OLDER_NODES = {
+    SyncKind.STOPPING: (STOPPING,),
+    SyncKind.DUPLICATE: (ORIGINAL_ALIVE, REPLACED),
+    SyncKind.NO_QUORUM: (NO_PEER, NOT_COMPARED),
+    SyncKind.VOTES_LOST: (VOTE_RECORD_LOST,),
+}
 
 MAX_MISSED_BLOCKS = 8
 """A gateway may miss this many blocks when the validators fail. If it misses more, the world runs without it."""
@@ -437,6 +466,8 @@ class NodeStatus:
     writer_term: int = _json_field(_number, "writer.term")
     sync_state: str = _json_field(_text, "sync.state")
     sync_reason: str = _json_field(_sentence, "sync.reason", nullable=True)
+    sync_kind: str = _json_field(_sentence, "sync.kind", nullable=True)
+    """The ``SyncKind`` of the reason. Use ``is_out_of_sync``, which also works for nodes that do not report it."""
     lag: int = _json_field(_number, "sync.lag")
     behind: bool = _json_field(_flag, "sync.behind")
     """Whether the node may lack the latest blocks. It can also be out of sync because it lacks old ones."""
@@ -482,6 +513,8 @@ class NodeStatus:
     """The height up to which the bucket is complete."""
     bucket_late: str = _json_field(_sentence, "storage.bucket_late")
     """The reason why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
+    bucket_needs_takeover: bool = _json_field(_flag, "storage.bucket_needs_takeover")
+    """Whether the node has blocks that the bucket lacks, and waits to take over the backup from another instance."""
     bucket_needed_blocks: int = _json_field(_number, "storage.bucket_needed_blocks")
     """The number of old blocks that a storage node with a bucket has yet to fetch. Pruned blocks do not count."""
     bucket_needed_ms: int = _json_field(_number, "storage.bucket_needed_ms")
@@ -522,7 +555,13 @@ class NodeStatus:
     @property
     def awaits_quorum(self) -> bool:
         """Whether the node has all known blocks, and is out of sync only because it cannot reach a quorum."""
-        return self.lag == 0 and self.sync_reason.startswith((NO_PEER, NOT_COMPARED))
+        return self.lag == 0 and self.is_out_of_sync(SyncKind.NO_QUORUM)
+
+    def is_out_of_sync(self, kind: SyncKind) -> bool:
+        """Return whether the node is out of sync for this kind of reason."""
+        if self.sync_kind:
+            return self.sync_kind == kind
+        return self.sync_reason.startswith(_REASONS_OF_OLDER_NODES.get(kind, ()))
 
     @property
     def clock_skews(self) -> list[ClockSkew]:

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from agentworld_client import clock_skew
 from agentworld_client.status import (
+    SyncKind,
     have_all,
     progress_of,
 )
@@ -24,7 +25,6 @@ from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.party_links import check_party_links
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
-from agentworld_core.instances import ORIGINAL_ALIVE, REPLACED
 from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, members_by_party, party_of, risk_warnings
@@ -145,8 +145,8 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     """
     if mismatch := describe_mismatch(observed.statuses.values(), is_party=bool(observed.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
-    sync_reasons = [status.sync_reason for status in observed.statuses.values()]
-    yield from ((reasons.DUPLICATE_PARTY, text) for text in (ORIGINAL_ALIVE, REPLACED) if text in sync_reasons)
+    duplicates = {item.sync_reason for item in observed.statuses.values() if item.is_out_of_sync(SyncKind.DUPLICATE)}
+    yield from ((reasons.DUPLICATE_PARTY, text) for text in sorted(duplicates, reverse=True))
     if not _is_being_restored(observed, before) and (lost := _describe_lost_blocks(observed)):
         yield reasons.BLOCKS_LOST, lost
     problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]

@@ -8,12 +8,11 @@ import math
 from collections.abc import Callable, Sequence
 
 from agentworld_client.bucket.layout import PAGE_ROWS
-from agentworld_client.disk_time import VOLUME_REMEDY, describe_time_left
+from agentworld_client.disk_time import describe_time_left
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.backup.pruning import Pruner
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.ledger.persistence import LIMIT_REMEDY
 from agentworld_node.storage.forecast import Forecast, Period, Sample, add_period, forecast
 from agentworld_node.util.aio import sleep_aligned
 
@@ -51,9 +50,8 @@ class DiskMonitor:
         if not self.forecast.needs_alert(is_open=is_open):
             return ""
         message = f"the data directory will be {describe_time_left(self.forecast.seconds_left)}"
-        if self.forecast.is_size_limit:
-            return f"{message}, because of spec.storage.maxBlobBytes; {LIMIT_REMEDY}"
-        return f"{message}; {VOLUME_REMEDY}"
+        cause = ", because of spec.storage.maxBlobBytes" if self.forecast.is_size_limit else ""
+        return f"{message}{cause}; {self.ledger.persistence.remedy(is_size_limit=self.forecast.is_size_limit)}"
 
     async def run(self) -> None:
         """Watch the volume until canceled."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import enum
 
-from agentworld_client.status import NO_PEER, NOT_COMPARED, STOPPING
+from agentworld_client.status import NO_PEER, NOT_COMPARED, STOPPING, SyncKind
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.dataclass import dataclass
+from agentworld_core.instances import Stage
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.consensus.validator import ValidatorRole
@@ -21,26 +21,15 @@ from agentworld_node.sync.backfill import HistoryFetcher
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.link_monitor import LinkMonitor
 
-
-class Kind(enum.Enum):
-    """The kinds of reasons why a node is not ready, in the order in which they are checked."""
-
-    STOPPING = enum.auto()
-    ISOLATED = enum.auto()
-    """Another instance of the node's party is alive, or may be."""
-    CANNOT_STORE = enum.auto()
-    NO_CONTACT = enum.auto()
-    """The node has too few peers to know whether it is in sync."""
-    BEHIND = enum.auto()
-    MAY_NOT_VOTE = enum.auto()
-    LACKS_OLD_BLOCKS = enum.auto()
+_NO_CONTACT = (SyncKind.NO_QUORUM, SyncKind.NO_ANSWER)
+_HAS_LATEST_BLOCKS = (SyncKind.MAY_NOT_VOTE, SyncKind.VOTES_LOST, SyncKind.LACKS_OLD_BLOCKS)
 
 
 @dataclass(frozen=True)
 class Reason:
     """Why a node is not ready. Decisions use the ``kind``, and the ``message`` is for users."""
 
-    kind: Kind
+    kind: SyncKind
     message: str
 
 
@@ -85,15 +74,16 @@ class NodeHealth:
         if own := self._own_problem():
             return own
         if self._is_sole_validator():
-            return _reason(Kind.BEHIND, self.sync.behind() if self.sync.lost_blocks else None)
+            return _reason(SyncKind.BEHIND, self.sync.behind() if self.sync.lost_blocks else None)
         if contact := self._contact_problem():
             return contact
         # A rolling update relies on a ready validator being able to vote, so only the other nodes may lag.
         behind = self.sync.behind(allow_brief_lag="validator" not in self.config.roles)
+        votes = self.validator.vote_reports
         return (
-            _reason(Kind.BEHIND, self.links.explain_lag(behind))
-            or _reason(Kind.MAY_NOT_VOTE, self.validator.vote_reports.blocker())
-            or _reason(Kind.LACKS_OLD_BLOCKS, self.history.missing())
+            _reason(SyncKind.BEHIND, self.links.explain_lag(behind))
+            or _reason(SyncKind.VOTES_LOST if votes.needs_all_members else SyncKind.MAY_NOT_VOTE, votes.blocker())
+            or _reason(SyncKind.LACKS_OLD_BLOCKS, self.history.missing())
         )
 
     def is_ready(self) -> bool:
@@ -113,14 +103,14 @@ class NodeHealth:
         reason = self.reason()
         if "validator" not in self.config.roles:
             self.availability.sample()  # the node may lose the quorum right after it has first reported ready
-            if reason is not None and reason.kind is Kind.NO_CONTACT and self.availability.serves_without_quorum():
+            if reason is not None and reason.kind in _NO_CONTACT and self.availability.serves_without_quorum():
                 return None
         return None if reason is None else reason.message
 
     def is_behind(self) -> bool:
         """Return whether the node is out of sync in a way that may leave it without the latest blocks."""
         reason = self.reason()
-        return reason is not None and reason.kind not in (Kind.MAY_NOT_VOTE, Kind.LACKS_OLD_BLOCKS)
+        return reason is not None and reason.kind not in _HAS_LATEST_BLOCKS
 
     def has_contact(self) -> bool:
         """Return whether the node has enough peers to know whether it is in sync."""
@@ -150,23 +140,25 @@ class NodeHealth:
 
     def _own_problem(self) -> Reason | None:
         if self.is_draining or self.stopping.is_set():
-            return Reason(Kind.STOPPING, STOPPING)
+            return Reason(SyncKind.STOPPING, STOPPING)
         if self.instance_guard is not None and (problem := self.instance_guard.problem()):
-            return Reason(Kind.ISOLATED, problem)
+            is_searching = self.instance_guard.claim.stage is Stage.SEARCHING
+            return Reason(SyncKind.SEARCHING if is_searching else SyncKind.DUPLICATE, problem)
         error = self.ledger.write_problem or self.ledger.failure or self.sync.conflict
-        return Reason(Kind.CANNOT_STORE, str(error)) if error else None
+        return Reason(SyncKind.CANNOT_STORE, str(error)) if error else None
 
     def _contact_problem(self) -> Reason | None:
         refusal_hint = next((f": {refusal}" for refusal in self.network.refusals()), "")
         if not self.network.connected():
             unresolved = self.network.unresolved()
             dns_hint = f": cannot resolve {unresolved[0]}; check that DNS is working" if unresolved else ""
-            return Reason(Kind.NO_CONTACT, f"{NO_PEER}{refusal_hint or dns_hint}")
+            return Reason(SyncKind.NO_QUORUM, f"{NO_PEER}{refusal_hint or dns_hint}")
         if not self.sync.has_peer_contact:
-            return Reason(Kind.NO_CONTACT, "catching up" if self.sync.has_peer_ahead else "no peer has answered yet")
+            message = "catching up" if self.sync.has_peer_ahead else "no peer has answered yet"
+            return Reason(SyncKind.NO_ANSWER, message)
         if self.revocations_synced.is_set() or self.config.only_observes:
             return None
-        return Reason(Kind.NO_CONTACT, f"{NOT_COMPARED}{refusal_hint}")
+        return Reason(SyncKind.NO_QUORUM, f"{NOT_COMPARED}{refusal_hint}")
 
     def _is_sole_validator(self) -> bool:
         """Return whether this node is the world's only validator, and therefore needs no peer to be in sync."""
@@ -175,5 +167,5 @@ class NodeHealth:
         return len(members) == 1 and self.keyring.signer_at(chain.next_height) is not None
 
 
-def _reason(kind: Kind, message: str | None) -> Reason | None:
+def _reason(kind: SyncKind, message: str | None) -> Reason | None:
     return Reason(kind, message) if message else None

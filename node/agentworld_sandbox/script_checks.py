@@ -11,6 +11,7 @@ from agentworld_sandbox.dialect import parse_adapted
 from agentworld_sandbox.event_checks import check_subscriptions
 from agentworld_sandbox.lost_writes import find_lost_writes
 from agentworld_sandbox.migration_checks import CallScript, check_migrations
+from agentworld_sandbox.script_imports import find_hidden_files
 
 
 def find_warnings(
@@ -23,6 +24,7 @@ def find_warnings(
         check_migrations(module_id, files[0][1], kinds, call),
         check_subscriptions(trees, kinds["action_kinds"], kinds["event_kinds"]),
         find_lost_writes(trees),
+        find_hidden_files(trees),
     ):
         with suppress(RecursionError):  # a sum of hundreds of terms is too deep to check, but must still build
             found.extend(check)

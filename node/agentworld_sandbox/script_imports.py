@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple
 
+from agentworld_client.build_warnings import BuildWarning
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import script_error
 from agentworld_core.world.modules.script_names import Namespace, file_of, imported_module, is_package, with_parents
@@ -98,6 +99,27 @@ def check_members(name: str, file: Namespace) -> None:
             elif is_package(source.key):
                 remedy += f", or {_describe_missing_file(f'{module}.{alias.name}')}"
             raise script_error(name, node.lineno, f"{module} has no {alias.name}", remedy)
+
+
+def find_hidden_files(trees: Mapping[str, ast.Module]) -> Iterator[BuildWarning]:
+    """Warn of a name that is read from an empty package. It is usually in a file that the package hides."""
+    nodes = {name: list(ast.walk(tree)) for name, tree in trees.items()}
+    attributes = {name: [node for node in nodes[name] if isinstance(node, ast.Attribute)] for name in trees}
+    assigned = {node.attr for found in attributes.values() for node in found if isinstance(node.ctx, ast.Store)}
+    for name in trees:
+        aliases = [alias for node in nodes[name] if isinstance(node, ast.Import) for alias in node.names]
+        folders = {alias.asname or alias.name: alias.name.replace(".", "/") for alias in aliases}
+        for node in attributes[name]:
+            folder = folders.get(node.value.id) if isinstance(node.value, ast.Name) else None
+            package = nodes.get(f"{folder}/__init__.py")
+            if package is None or find_defined_names(package) or node.attr in assigned or node.attr.startswith("__"):
+                continue
+            if not any(file.startswith((f"{folder}/{node.attr}.py", f"{folder}/{node.attr}/")) for file in trees):
+                message = (
+                    f"{folder}/__init__.py has no {node.attr}, so this line will fail. If {folder}.py defines it,"
+                    " rename that file, which the package hides. If it is a file of the package, import it"
+                )
+                yield BuildWarning(name, node.lineno, message)
 
 
 def find_defined_names(nodes: Iterable[ast.AST]) -> set[str]:

@@ -64,9 +64,9 @@ class ControlClient:
         """Revoke the player tokens that these agents have so far, and return the serial of the revocation."""
         return int((await self._request("POST", "/v1/revoke", {"agents": list(agent_ids)}))["serial"])
 
-    async def stop(self) -> None:
+    async def stop(self, *, skip_takeover: bool = False) -> None:
         """Ask the supervisor to stop all nodes and exit. This returns before the shutdown is complete."""
-        await self._request("POST", "/v1/stop")
+        await self._request("POST", "/v1/stop?skip_takeover" if skip_takeover else "/v1/stop")
 
     async def _request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {self._record.token}"}

@@ -57,7 +57,7 @@ class Controllable(Protocol):
         """Return the endpoint at which the supervisor reaches the world's gateway."""
         ...
 
-    def stop(self) -> None:
+    def stop(self, *, skip_takeover: bool = False) -> None:
         """Request a graceful shutdown."""
         ...
 
@@ -169,9 +169,9 @@ class ControlServer:
             raise InvalidField("must be a list of agent IDs", field="agents")
         return web.json_response({"serial": self._supervisor.revoke_tokens(names)})
 
-    async def _handle_stop(self, _request: web.Request) -> web.Response:
+    async def _handle_stop(self, request: web.Request) -> web.Response:
         log.info("the supervisor received a stop request")
-        self._supervisor.stop()
+        self._supervisor.stop(skip_takeover="skip_takeover" in request.query)
         return web.json_response({"status": "stopping"}, status=202)
 
 

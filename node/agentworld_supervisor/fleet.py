@@ -218,6 +218,12 @@ class Fleet:
         for node_id in list(self._processes):
             await asyncio.to_thread(rotate_log, self.log_file(node_id))
 
+    async def stop_after_takeover(self, candidates: Collection[str]) -> None:
+        """Stop all nodes, and let the ``candidates`` take over the backup first. Call ``stop`` afterwards."""
+        others = [process.stop() for name, process in self._processes.items() if name not in candidates]
+        waits = [process.stop_after_takeover() for name, process in self._processes.items() if name in candidates]
+        await asyncio.gather(*others, *waits)
+
     async def stop(self) -> None:
         """Stop all nodes and wait until they have exited."""
         await self._stop(list(self._processes))

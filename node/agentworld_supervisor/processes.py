@@ -8,6 +8,7 @@ reused process ID.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
 import os
@@ -20,6 +21,7 @@ from pathlib import Path
 
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_core.backoff import Backoff
+from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
 from agentworld_supervisor.files import write_file
 
 log = logging.getLogger(__name__)
@@ -77,6 +79,15 @@ class NodeProcess:
         """Start a background task that launches the node and restarts it whenever it exits."""
         self._started_at = time.monotonic()
         self._restart_task = asyncio.create_task(self._keep_running(), name=f"keep-{self.node_id}")
+
+    async def stop_after_takeover(self) -> None:
+        """Let the node take over the backup and exit, and wait a limited time for that. Call ``stop`` afterwards."""
+        self._stopping.set()
+        process = self._process
+        if process is not None and process.returncode is None:
+            process.send_signal(signal.SIGUSR1)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), MAX_TAKEOVER_STOP_SECONDS)
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM and wait for it to exit. Kill it if that takes more than 25 seconds."""

@@ -48,6 +48,7 @@ from agentworld_supervisor.agent_keys import AgentKeyKeeper
 from agentworld_supervisor.control_server import ControlServer
 from agentworld_supervisor.copies import separate_files
 from agentworld_supervisor.desired import ApplyResult, DesiredState, Outcome, merge_manifests, unsupported_fields
+from agentworld_supervisor.final_backup import describe_takeover, find_backup_problem, measure_logs
 from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.former_worlds import check_may_create, check_nothing_to_restore
 from agentworld_supervisor.genesis_modules import load_genesis_modules
@@ -107,6 +108,7 @@ class Supervisor:
         self.time = TimeController(self._world_dir.folder)
         self._on_state = on_state
         self._stopping = asyncio.Event()
+        self._skips_takeover = asyncio.Event()
         self._wake = asyncio.Event()
         self._poller = StatusPoller(self._world_dir.folder)
         self._declared = DesiredState(())
@@ -119,6 +121,8 @@ class Supervisor:
         self._next_copy_check_at = 0.0
         self._instance_renewed_at = time.monotonic()
         self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._world_dir.folder))
+        self.backup_problem = ""
+        """What the bucket lacks, once the nodes have stopped."""
         self._fleet: Fleet | None = None
         self._share_links = ShareLinks(self._world_dir.folder, self.gateway_endpoint)
         self._share_lock = asyncio.Lock()
@@ -155,10 +159,19 @@ class Supervisor:
         self._wake.set()
         return plan.policy.revocations.serial
 
-    def stop(self) -> None:
-        """Request a graceful shutdown. Further calls have no effect."""
+    def stop(self, *, skip_takeover: bool = False) -> None:
+        """Request a graceful shutdown.
+
+        A world with blocks that its bucket lacks first takes over the backup, until a call sets ``skip_takeover``.
+        """
+        if skip_takeover:
+            self._skips_takeover.set()
         self._stopping.set()
         self._wake.set()
+
+    def interrupt(self) -> None:
+        """Handle SIGINT or SIGTERM. The second signal skips the takeover of the backup."""
+        self.stop(skip_takeover=self._stopping.is_set())
 
     async def run(
         self,
@@ -473,12 +486,38 @@ class Supervisor:
             await self._agent_keys.close()
             await self._limits.close()
             await self._modules.close()
-            await fleet.stop()
+            log_sizes = measure_logs(self._world_dir.folder)
+            try:
+                if self._stopping.is_set() and self._lock.is_held():
+                    await self._take_over_backup(fleet)
+            finally:
+                await fleet.stop()
             if self._lock.is_held():
+                self.backup_problem = find_backup_problem(self._world_dir.folder, log_sizes)
                 renew_record(self._world_dir.folder, fleet.instance)
                 remove_record(self._world_dir.folder)
                 self.time.delete_file()
             await self._poller.close()
+
+    async def _take_over_backup(self, fleet: Fleet) -> None:
+        """If nodes have blocks that only a takeover gets into the bucket, say so, and wait until they have exited."""
+        if self._declared.world.spec.storage.object_store is None or self._skips_takeover.is_set():
+            return
+        await self._poller.poll(fleet.configs)
+        candidates = [status.node_id for status in self._poller.reachable() if status.bucket_needs_takeover]
+        if not candidates:
+            return
+        self.state = dataclasses.replace(self.state, notes=(describe_takeover(self._world_dir.folder),))
+        self._on_state(self.state)
+        takeover = asyncio.create_task(fleet.stop_after_takeover(candidates))
+        waits = [takeover, asyncio.create_task(self._skips_takeover.wait())]
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            if takeover.done():
+                takeover.result()
+        finally:
+            for task in waits:
+                task.cancel()
 
     async def _check_world_dir(self, fleet: Fleet) -> None:
         """Raise WorldDirDeleted if the world directory has been deleted, moved or replaced.

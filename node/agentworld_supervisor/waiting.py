@@ -17,7 +17,9 @@ from typing import ClassVar
 
 from agentworld_client.startup import round_progress
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
+from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
 from agentworld_supervisor.client import ControlClient
+from agentworld_supervisor.final_backup import find_takeover_note
 from agentworld_supervisor.lockfile import (
     find_supervisor,
     is_running,
@@ -196,8 +198,12 @@ def _check_stalled(state: WorldState) -> None:
         raise WorldFailed("\n".join(stalled), remedy="the world keeps running; update it with `agentworld apply`")
 
 
-async def stop_world(folder: Path) -> bool:
+async def stop_world(
+    folder: Path, *, skip_takeover: bool = False, on_takeover: Callable[[str], None] = lambda _note: None
+) -> bool:
     """Stop the supervisor of a world directory, and wait until it has exited.
+
+    ``on_takeover`` is called with the supervisor's note if the world takes over its backup first.
 
     Return False if the directory had been deleted while the supervisor was running, and True otherwise. Raise
     NotAvailable if no supervisor is running, and TimedOut if it does not exit in time.
@@ -211,14 +217,25 @@ async def stop_world(folder: Path) -> bool:
     if unpublished_pids:
         await terminate_supervisors(unpublished_pids)
         return True
-    await ControlClient(running_supervisor(folder)).stop()
+    client = ControlClient(running_supervisor(folder))
+    await client.stop(skip_takeover=skip_takeover)
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + STOP_TIMEOUT_SECONDS
+    deadline, note = loop.time() + STOP_TIMEOUT_SECONDS, ""
     while is_running(folder):
         if loop.time() > deadline:
             raise TimedOut("timed out waiting for the supervisor to exit", remedy=f"see {folder / 'supervisor.log'}")
+        if not (note or skip_takeover) and (note := await _find_takeover_note(client)):
+            deadline += MAX_TAKEOVER_STOP_SECONDS
+            on_takeover(note)
         await asyncio.sleep(POLL_SECONDS)
     return True
+
+
+async def _find_takeover_note(client: ControlClient) -> str:
+    try:
+        return find_takeover_note(await client.world())
+    except NotAvailable:  # the supervisor closes its endpoint just before it exits
+        return ""
 
 
 def _describe_problems(state: WorldState) -> str:

@@ -24,6 +24,8 @@ from tests.waiting import wait_until
 
 RELEASE, COMMIT = "agent-world 0.3.0", "83aa0d45"
 HOURS_A_MONTH = 30 * 24
+WINDOW_BLOCKS = 4 * NEW_WORLD.snapshot_interval
+"""The look at a snapshot takes as many requests as several segments, and would distort a shorter window."""
 DOLLARS_PER_MILLION = {"PUT": 5.0, "LIST": 5.0, "GET": 0.4, "HEAD": 0.4}
 """The list prices of S3 Standard in us-east-1."""
 
@@ -44,7 +46,7 @@ def measure_backup(work_dir: Path, quick: bool) -> list[Result]:
     """
     ours = Version(name="this version", parameters=NEW_WORLD)
     release = Version(name=RELEASE, parameters=replace(NEW_WORLD, rules=5), code=prepare_release(COMMIT))
-    blocks, height = (1, 40) if quick else (NEW_WORLD.snapshot_interval, 10_000)
+    blocks, height = (1, 40) if quick else (WINDOW_BLOCKS, 10_000)
     prepare = partial(prepare_bucket, height=height, work_dir=work_dir, cache_dir=work_dir if quick else ROOT / "build")
     buckets = prepare(ours), prepare(release)
 
@@ -84,7 +86,9 @@ def measure_usage(world: Validators, proxy: BucketProxy, *, bucket_dir: Path, bl
         return [status[key] for status in statuses]
 
     def sample_at(height: int) -> tuple[int, int, int]:
-        wait_until(lambda: max(read_storage("bucket_height")) >= height, f"block {height}", seconds=600, pause=0.5)
+        wait_until(
+            lambda: max(read_storage("bucket_height")) >= height, f"block {height}", seconds=600 + blocks, pause=0.5
+        )
         stored = sum(path.stat().st_size for path in bucket_dir.rglob("*") if path.is_file())
         return max(read_storage("bucket_height")), len(proxy.requests), stored
 
@@ -92,7 +96,8 @@ def measure_usage(world: Validators, proxy: BucketProxy, *, bucket_dir: Path, bl
     startup_requests = len(proxy.requests)
     # Only the first snapshot stores the rules, so it must not be extrapolated. Actions get the town past it sooner.
     has_entries = blocks > 1 and not world.code  # the release uploads every snapshot, without an entry
-    while max(world.heights()) < blocks or (has_entries and not any(bucket_dir.rglob("snapshots/*"))):
+    first_snapshot = min(blocks, NEW_WORLD.snapshot_interval)
+    while max(world.heights()) < first_snapshot or (has_entries and not any(bucket_dir.rglob("snapshots/*"))):
         world.load(1, in_flight=1)
     first_height, first_request, bytes_before = sample_at(max(world.heights()) + 1)
     started = time.monotonic()

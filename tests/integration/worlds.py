@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -25,6 +26,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
 from agentworld_supervisor.client import ControlClient
 from agentworld_supervisor.endpoints import find_endpoint
+from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.lockfile import find_supervisor
 from agentworld_supervisor.processes import start_time
 from agentworld_supervisor.status import WorldState
@@ -113,12 +115,18 @@ class LocalWorld:
         return self._supervisor
 
     async def down(self) -> None:
-        """Stop the world cleanly, if it is running."""
+        """Stop the world cleanly, if it is running. A restored world does not wait to take over its backup."""
         if self._supervisor is None or self._supervisor.poll() is not None:
             return
         self.note_processes()
+        printed, deadline = self._out.stat().st_size, time.monotonic() + 60
         self._supervisor.send_signal(signal.SIGTERM)
-        await asyncio.to_thread(self._supervisor.wait, 60)
+        while self._supervisor.poll() is None and time.monotonic() < deadline:
+            if TAKING_OVER.encode() in self._out.read_bytes()[printed:]:
+                self._supervisor.send_signal(signal.SIGTERM)
+                break
+            await asyncio.sleep(0.02)
+        await asyncio.to_thread(self._supervisor.wait, 60 if time.monotonic() < deadline else 0)
 
     async def ended(self) -> str:
         """Wait until the supervisor exits by itself, and return its output."""

@@ -49,9 +49,12 @@ sys.meta_path.insert(0, MovedModules())
 
 
 def pytest_sessionstart() -> None:
-    """Give a private method of the node its old place back."""
+    """Give the private functions that have moved their old places back."""
+    from agentworld_cli.commands import down
     from agentworld_node.node import Node
+    from agentworld_supervisor.final_backup import describe_missing
 
+    down._incomplete_backup_warning = describe_missing
     Node.not_ready = lambda node: node.health.not_ready()
 
 

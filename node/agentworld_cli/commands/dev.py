@@ -43,9 +43,11 @@ from agentworld_core.errors import (
     NotAvailable,
 )
 from agentworld_node.util.interpreter import check_interpreter
+from agentworld_supervisor.final_backup import describe_kept_data, find_takeover_note
 from agentworld_supervisor.manifests import ManifestSet
 from agentworld_supervisor.module_files import parse_parameters
 from agentworld_supervisor.ports import is_free
+from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir, last_port
 
@@ -251,7 +253,14 @@ async def _run_dev_world(
     await starting.enter_async_context(_turn_to_start(world_dir.parent))
     if port is None and not is_free(last_port(world_dir, name) or GATEWAY_PORT):
         port = 0
-    supervisor = Supervisor(world_dir, port=port)
+
+    def announce_takeover(state: WorldState) -> None:
+        if note := find_takeover_note(state):
+            for signal_number in (signal.SIGTERM, signal.SIGINT):
+                asyncio.get_running_loop().add_signal_handler(signal_number, supervisor.interrupt)
+            print_message(output, {"notice": note}, note)
+
+    supervisor = Supervisor(world_dir, port=port, on_state=announce_takeover)
     supervisor_task = asyncio.create_task(
         supervisor.run(
             reading.manifests, ready=lambda _applied: record_world(world_dir, str(files[0].resolve().parent))
@@ -272,6 +281,8 @@ async def _run_dev_world(
     finally:
         supervisor.stop()
         await supervisor_task
+        if problem := supervisor.backup_problem:
+            print_message(output, {"notice": problem}, describe_kept_data(problem))
         resume_command = shlex.join(["agentworld", "dev", *map(str, files), *options])
         message = (
             f"world {name} has stopped; to resume: {resume_command}\n"

@@ -2,29 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+import signal
 from pathlib import Path
+from typing import Annotated
+
+import typer
 
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_cli.options import Data, RunningWorld
-from agentworld_client.status import BACKUP_DAMAGED
-from agentworld_supervisor.processes import last_lines
+from agentworld_cli.output import errors
+from agentworld_supervisor.final_backup import describe_kept_data, find_backup_problem, measure_logs
+from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.waiting import stop_world
 from agentworld_supervisor.world_dir import WorldDir
-
-_MAX_LOG_BYTES = 64 * 1024
 
 
 @command(app)
 async def down(
     world: RunningWorld = None,
     data: Data = None,
+    skip_takeover: Annotated[
+        bool, typer.Option("--skip-takeover", help="After a drill: stop at once, and leave the backup unchanged.")
+    ] = False,
 ) -> Answer:
     """Stop a world that runs on this machine.
 
-    Its data is kept, and `agentworld up` resumes it.
+    Its data is kept, and `agentworld up` resumes it. A restored or copied world with new blocks first takes over the
+    backup and uploads them, which takes up to three minutes.
 
     Examples:
         agentworld down
@@ -32,28 +39,28 @@ async def down(
     """
     world_dir = world_dir_by_name(world, data, prefer_running=True) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
-    # The log of a suspended or removed node ends with the result of an earlier run.
-    log_sizes = {file: file.stat().st_size for file in sorted(world_dir.glob("nodes/*/log"))}
-    if not await stop_world(world_dir):
+    log_sizes = measure_logs(world_dir)
+    if not await _stop(world_dir, skip_takeover=skip_takeover):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
-    if bucket_problem := _incomplete_backup_warning(log_sizes):
-        message = f"{message}\nkeep the data directory if you need its blocks: {bucket_problem}"
+    if bucket_problem := find_backup_problem(world_dir, log_sizes):
+        message = f"{message}\n{describe_kept_data(bucket_problem)}"
     if needs_bucket := WorldDir(world_dir).restore_source() is not None:
         message = f"{message}\nkeep the bucket of the restore: the data directory does not have the whole history yet"
     result = {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}
     return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message))
 
 
-def _incomplete_backup_warning(log_sizes: Mapping[Path, int]) -> str:
-    """Return the warning about an incomplete bucket backup that the nodes logged after their logs had these sizes.
+async def _stop(world_dir: Path, *, skip_takeover: bool) -> bool:
+    """Run ``stop_world``. Once a takeover has been announced, Ctrl-C skips it instead of ending this command."""
+    loop = asyncio.get_running_loop()
 
-    Returns an empty string if no node logged one, or if any node logged that the backup is complete. Damage counts
-    regardless, because the other nodes may not have read the same objects.
-    """
-    lines = [line for file, size in log_sizes.items() for line in last_lines(file, since=size, limit=_MAX_LOG_BYTES)]
-    for line in lines:
-        if BACKUP_DAMAGED in line:
-            return line[line.index(BACKUP_DAMAGED) :]
-    texts = [line.partition("the bucket ")[2] for line in lines]
-    warnings = [f"the bucket {text}" for text in texts if text.startswith("lacks ")]
-    return warnings[0] if warnings and not any(text.startswith("has all ") for text in texts) else ""
+    def announce(note: str) -> None:
+        loop.add_signal_handler(signal.SIGINT, stopping.cancel)
+        errors.print(note, markup=False)
+
+    stopping = asyncio.create_task(stop_world(world_dir, skip_takeover=skip_takeover, on_takeover=announce))
+    await asyncio.wait([stopping])
+    if not stopping.cancelled():
+        return stopping.result()
+    loop.remove_signal_handler(signal.SIGINT)
+    return await stop_world(world_dir, skip_takeover=True) if is_running(world_dir) else True

@@ -43,7 +43,7 @@ def reset(
     if not yes:
         _confirm(target)
     if is_running(target.folder):
-        asyncio.run(stop_world(target.folder))
+        asyncio.run(stop_world(target.folder, skip_takeover=True))
     port = "" if target.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(target.gateway).port}"
     if port and is_unclaimed_copy(target.folder):
         port = " --port 0"  # the last port is that of the original

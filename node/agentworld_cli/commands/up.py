@@ -56,6 +56,7 @@ from agentworld_node.config_files import read_settings
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_supervisor.client import ControlClient
 from agentworld_supervisor.desired import ApplyResult, check_installed
+from agentworld_supervisor.final_backup import describe_kept_data
 from agentworld_supervisor.former_worlds import check_nothing_to_restore
 from agentworld_supervisor.lockfile import is_running, running_supervisor
 from agentworld_supervisor.status import WorldState
@@ -219,7 +220,7 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(LoopErrorHandler().handle)
     for signal_number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(signal_number, supervisor.stop)
+        loop.add_signal_handler(signal_number, supervisor.interrupt)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
         share_request = default_share_request() if share else None
         await supervisor.run(
@@ -231,6 +232,8 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         )
     if output is not Output.json:
         print_line(f"the world has stopped; resume it with: agentworld up {world_arguments(world_dir)}")
+    if problem := supervisor.backup_problem:
+        errors.print(describe_kept_data(problem), markup=False)
 
 
 def _refuse_running(world_dir: Path) -> None:

@@ -2,11 +2,15 @@
 
 A record is complete in its name, so one listing reads them all, and no writer replaces the record of another. Each
 writer lists the records again after it has written one. Of two that write at once, at least one thus sees the other.
+
+An instance that has lost the backup may claim it again. Each such claim has the instance's ID with a number appended,
+so that an owner treats it as that of a new copy. Owners of release 0.5.0 object to no other claim of a former owner.
 """
 
 from __future__ import annotations
 
 import enum
+import math
 import re
 from collections.abc import Iterable
 
@@ -16,6 +20,7 @@ from agentworld_core.planning.node_config import Instance
 
 CLAIM, OBJECTION, OWNER = "claim", "objection", "owner"
 MAX_RECORDS = 100_000
+_ID_LENGTH = 32
 _RECORD = re.compile(
     rf"({CLAIM}|{OBJECTION}|{OWNER})_([a-z0-9-]*)_([0-9a-f]+)_([0-9]{{1,9}})_([0-9]{{1,12}})_([0-9]{{1,15}})"
 )
@@ -35,6 +40,11 @@ class Record:
     term: int = 0
     height: int = 0
     time_ms: int = 0
+
+    @property
+    def subject(self) -> str:
+        """The ID of the instance that the record is about, without the number of a repeated claim."""
+        return self.instance_id[:_ID_LENGTH]
 
     def path(self, genesis_hash: str) -> str:
         """Return the object name."""
@@ -58,10 +68,13 @@ class Owners:
         """Return the instances of a party that have a record of one kind."""
         return {record.instance_id for record in self.select(kind, party)}
 
+    def about(self, instance: Instance, kind: str) -> list[Record]:
+        """Return the records of one kind about an instance, the oldest first."""
+        return [record for record in self.select(kind, instance.party) if record.subject == instance.id]
+
     def claimed_height(self, instance: Instance) -> int | None:
         """Return the last block that an instance has inherited with its claims, or None if it has made no claim."""
-        claims = self.select(CLAIM, instance.party)
-        return max((record.height for record in claims if record.instance_id == instance.id), default=None)
+        return max((record.height for record in self.about(instance, CLAIM)), default=None)
 
     def next_signal_name(self, genesis_hash: str) -> str:
         """Return the object that follows the next claim. The owner polls it, because a listing costs much more."""
@@ -88,12 +101,11 @@ async def read_owners(store: ObjectStore, genesis_hash: str) -> Owners:
 
 
 class Standing(enum.Enum):
-    """The relation of an instance to a backup. Only the owner may write to it, and the last two values are final."""
+    """The relation of an instance to a backup. Only the owner may write to it, and a refusal is final."""
 
     OWNER = "owner"
     CANDIDATE = "candidate"
     REFUSED = "refused"
-    REPLACED = "replaced"
 
 
 def standing_of(owners: Owners, instance: Instance, *, was_owner: bool = False) -> Standing:
@@ -101,20 +113,50 @@ def standing_of(owners: Owners, instance: Instance, *, was_owner: bool = False) 
 
     If a takeover and the objection to it cross, neither instance is the owner, because both may have seen only theirs.
     """
-    if instance.id in owners.instance_ids(OBJECTION, instance.party):
+    objections = owners.about(instance, OBJECTION)
+    if not all(_precedes_objector(owners, instance, objection) for objection in objections):
         return Standing.REFUSED
-    if find_successor(owners, instance) is not None:
-        return Standing.REPLACED
-    owner_ids = owners.instance_ids(OWNER, instance.party)
-    is_first = not owner_ids and (was_owner or not instance.is_restored)
-    return Standing.OWNER if is_first or instance.id in owner_ids else Standing.CANDIDATE
+    if not owners.select(OWNER, instance.party):
+        return Standing.OWNER if was_owner or not instance.is_restored else Standing.CANDIDATE
+    own = owners.about(instance, OWNER)
+    is_disputed = not own or own[-1].instance_id in owners.instance_ids(OBJECTION, instance.party)
+    return Standing.CANDIDATE if is_disputed or find_successor(owners, instance) else Standing.OWNER
+
+
+def _precedes_objector(owners: Owners, instance: Instance, objection: Record) -> bool:
+    """Return whether an instance had the backup before the one that has objected to it, and so is not its copy."""
+    records = owners.select(OWNER, instance.party)
+    objectors = [record.subject for record in records if record.term < objection.term]
+
+    def first_term(subject: str) -> float:
+        first = next((record for record in records if record.subject == subject), None)
+        if first is None:
+            return math.inf
+        # Only an original can repeat a claim without having a record as the owner.
+        return first.term if first.instance_id == subject else 0
+
+    own_term = first_term(instance.id) if instance.is_restored else 0
+    return bool(objectors) and own_term < first_term(objectors[-1])
+
+
+def is_former_owner(owners: Owners, instance: Instance) -> bool:
+    """Return whether a candidate has had the backup before. An original of a release before 0.5.0 has no record."""
+    return bool(owners.about(instance, OWNER) if instance.is_restored else owners.select(OWNER, instance.party))
+
+
+def next_claim_id(owners: Owners, instance: Instance) -> str:
+    """Return the ID for a candidate's records. It changes when the candidate takes over, or gets an objection."""
+    if not is_former_owner(owners, instance):
+        return instance.id
+    ended = {record.instance_id for kind in (OWNER, OBJECTION) for record in owners.about(instance, kind)}
+    return f"{instance.id}{len(ended | {instance.id}):x}"
 
 
 def find_successor(owners: Owners, instance: Instance) -> Record | None:
     """Return the record with which another instance has taken the backup from this one, if there is one."""
     records = owners.select(OWNER, instance.party)
-    if terms := [record.term for record in records if record.instance_id == instance.id]:
-        return next((item for item in records if item.term >= max(terms) and item.instance_id != instance.id), None)
+    if own := owners.about(instance, OWNER):
+        return next((item for item in records if item.term >= own[-1].term and item.subject != instance.id), None)
     # An original that last ran with a release before 0.5.0 has no record. The first owner is then one that has claimed.
     if records and not instance.is_restored and records[0].instance_id in owners.instance_ids(CLAIM, instance.party):
         return records[0]
@@ -122,6 +164,7 @@ def find_successor(owners: Owners, instance: Instance) -> Record | None:
 
 
 def open_claims(owners: Owners, instance: Instance) -> list[str]:
-    """Return the IDs of the other instances to whose claims the owner has yet to object."""
+    """Return the IDs in the claims of other instances to which the owner has yet to object."""
     answered = owners.instance_ids(OBJECTION, instance.party) | owners.instance_ids(OWNER, instance.party)
-    return sorted(owners.instance_ids(CLAIM, instance.party) - answered - {instance.id})
+    own = {record.instance_id for record in owners.about(instance, CLAIM)}
+    return sorted(owners.instance_ids(CLAIM, instance.party) - answered - own)

@@ -59,13 +59,14 @@ class StatusReporter:
         certificate = ledger.certificate(chain.height)
         signer = node.keyring.signer_at(chain.next_height)
         writer, term = node.writer()
-        reason, snapshot = node.health.not_ready(), node.progress.snapshot()
+        reason, snapshot = node.health.reason(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
         damage = node.backup_damage()
         # A problem with the bucket that the world was restored from matters only while missing data does not arrive.
         is_waiting = (missing or sync.lost_blocks) and not node.history.time_left_ms
         restore_problem = node.restore_bucket.problem if is_waiting else ""
+        pause = node.history.pause if node.bucket.is_configured else ""
         return NodeStatus(
             world_id=chain.world_id,
             node_id=node.config.node_id,
@@ -102,7 +103,8 @@ class StatusReporter:
             writer=writer or "",
             writer_term=term,
             sync_state=_sync_state(node, is_ready=reason is None),
-            sync_reason=reason or "",
+            sync_reason="" if reason is None else reason.message,
+            sync_kind="" if reason is None else reason.kind.value,
             lag=max(0, node.health.network_height - chain.height),
             behind=node.health.is_behind(),
             regaining=node.bucket_fallback.may_help and sync.lost_blocks,
@@ -122,7 +124,7 @@ class StatusReporter:
             storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete and not damage,
-            bucket_problem=". Also, ".join(filter(None, [bucket_error, damage or restore_problem])),
+            bucket_problem=". Also, ".join(filter(None, [bucket_error, damage or restore_problem, pause])),
             bucket_damaged=bool(damage),
             bucket_needed_blocks=node.history.blocks_left,
             bucket_needed_ms=node.history.time_left_ms,
@@ -130,6 +132,7 @@ class StatusReporter:
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
             bucket_late=node.bucket.lag_reason,
+            bucket_needs_takeover=node.bucket.ownership.needs_takeover,
             recovery_point_ms=_recovery_point_ms(node),
             bucket_other_worlds=node.bucket.other_worlds,
             state_bytes=state_size(chain.tree),

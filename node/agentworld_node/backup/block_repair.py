@@ -53,7 +53,7 @@ class BlockRepairer:
         self._heights.set_all((blob_id, None) for blob_id in unknown)
         replaced = set[str]()
         for height in sorted(set(filter(None, map(self._heights.get, blob_ids)))):
-            if await self.bucket.request(partial(self._restore, height)):
+            if await self.bucket.request(partial(self._restore, height), height=height):
                 replaced |= {blob_id for blob_id in blob_ids if self._heights.get(blob_id) == height}
                 replaced -= set(await asyncio.to_thread(self.ledger.unreadable, [height]))
         return await asyncio.to_thread(self.ledger.missing_or_corrupt, set(blob_ids) - replaced)

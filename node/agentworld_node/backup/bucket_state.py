@@ -43,6 +43,8 @@ class BucketState:
     key_backup: str = ""
     """The name of the latest key backup that is known to be in the bucket."""
     has_pruned_blocks: bool = False
+    lacks_old_blocks: bool = False
+    """Whether a pruner has found that the blocks before the ledger's first one are absent, as in a new bucket."""
     pruning_problem: str = ""
     backfill_damage: str = ""
 

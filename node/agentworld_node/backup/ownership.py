@@ -3,6 +3,9 @@
 A restored instance claims the backup, waits, and then takes it over. The owner objects to every claim that it finds.
 It also writes only shortly after it has looked for claims, so an owner that was cut off has stopped before the wait
 ends. All storage nodes of an instance do this independently, and agree through the records in the bucket.
+
+An instance that has lost the backup is a candidate again. It claims only while it has the bucket's last block. An
+objection ends the claims of a copy for good, but only delays the next claim of the instance that it has replaced.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ from agentworld_client.bucket.owners import (
     Record,
     Standing,
     find_successor,
+    is_former_owner,
+    next_claim_id,
     open_claims,
     read_owners,
     standing_of,
@@ -52,10 +57,23 @@ CANDIDATE_POLL_SECONDS = 10.0
 FIRST_LOOK_SECONDS = 30.0
 """The longest time that a restored node delays its votes for a bucket that does not answer, and may be lost."""
 TICK_SECONDS = 1.0
+MAX_RECLAIM_SECONDS = 86_400.0
+"""The longest pause of a former owner after an objection. The pause doubles, because each claim adds records."""
+MAX_OUTAGE_SECONDS = 70.0
+"""The time for which a stopping candidate waits for a bucket that has begun to fail. It allows two retries."""
 _CONTENT = b"agent-world owners 1\n"
 
 _WAITING = (
-    "the first backup of this restored world begins after three minutes, unless the original world is still running"
+    "{blocks} no backup yet; the first backup of this restored world begins after three minutes, unless the original"
+    " world is still running"
+)
+_RECLAIMING = (
+    "{blocks} no backup yet, because a copy has taken over the backup. The copy has added no block, so this world takes"
+    " the backup back after three minutes, unless the copy is still running"
+)
+_OBJECTED = (
+    "a running copy has taken over the backup, so this world has no backup; stop the copy before it commits a block."
+    " This world takes the backup back at its next attempt, or three minutes after a restart"
 )
 _NO_BACKUP = (
     '{cause}, so this copy has no backup; stop it after the drill. To keep it instead, see "Separate two'
@@ -88,6 +106,15 @@ class _View:
     has_signaled: bool = False
     waited_seconds: float = 0.0
     has_foreign_blocks: bool = False
+    bucket_height: int = 0
+    """The last height in the bucket, when a candidate has last read it."""
+    objections: int = 0
+    """The number of this node's claims as a former owner that have been objected to since it started."""
+    next_claim_at: float = -math.inf
+
+    @property
+    def has_lost_backup(self) -> bool:
+        return self.standing is Standing.CANDIDATE and is_former_owner(self.owners, self.instance)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -138,7 +165,7 @@ class BucketOwnership:
     def expects_answer(self) -> bool:
         """Whether the bucket works, and a recorded owner may not have polled it since this instance's claim."""
         view = self._view
-        if view.standing is not Standing.CANDIDATE or view.error:
+        if view.standing is not Standing.CANDIDATE or view.error or view.has_lost_backup:
             return self.delays_votes
         has_owner = bool(view.owners.select(OWNER, view.instance.party))
         return has_owner and view.waited_seconds < POLL_SECONDS + CANDIDATE_POLL_SECONDS
@@ -162,18 +189,33 @@ class BucketOwnership:
         view = self._view
         if view.standing is Standing.REFUSED:
             return _NO_BACKUP.format(cause="the original world is alive and owns the bucket")
-        if (successor := find_successor(view.owners, view.instance)) is not None:
+        if view.standing is Standing.CANDIDATE and view.has_foreign_blocks:
+            if (successor := find_successor(view.owners, view.instance)) is None:
+                return _NO_BACKUP.format(cause="the original world is alive, or has left other blocks in the bucket")
             # Neither instance wrote in the middle of the wait, so the store's clock need not match the successor's.
             boundary_ms = max(0, successor.time_ms - round((TAKEOVER_SECONDS - PERMIT_SECONDS) * 1000))
             return _REPLACED.format(height=successor.height, time=timestamp(boundary_ms))
-        if view.standing is Standing.CANDIDATE and view.has_foreign_blocks:
-            return _NO_BACKUP.format(cause="the original world is alive, or has left other blocks in the bucket")
-        return view.error
+        return _OBJECTED if view.has_lost_backup and time.monotonic() < view.next_claim_at else view.error
 
     @property
     def blocker(self) -> str:
         """The reason why this node is known not to be allowed to upload, or an empty string."""
-        return "" if self.standing in (None, Standing.OWNER) else self.problem or _WAITING
+        view = self._view
+        if self.standing in (None, Standing.OWNER):
+            return ""
+        blocks = f"the blocks after {view.bucket_height} have" if view.bucket_height else "this world has"
+        return self.problem or (_RECLAIMING if view.has_lost_backup else _WAITING).format(blocks=blocks)
+
+    @property
+    def saved_height(self) -> int | None:
+        """The height up to which the bucket has a candidate's blocks, or None if that is unknown."""
+        view = self._view
+        return view.bucket_height if view.standing is Standing.CANDIDATE and not view.has_foreign_blocks else None
+
+    @property
+    def needs_takeover(self) -> bool:
+        """Whether this node has blocks that the bucket lacks, and can upload them once it has taken over."""
+        return self.saved_height is not None and self._ledger.height > self.saved_height and not self.has_met_original()
 
     def note_upload_by_peer(self) -> None:
         """Skip a poll, because the node that has just uploaded polls too, unless it may belong to another party."""
@@ -213,8 +255,27 @@ class BucketOwnership:
             await self.look_if_due()
             await asyncio.sleep(TICK_SECONDS)
 
-    async def look_if_due(self) -> None:
-        """Look at the records if it is time. An error of the bucket is recorded in ``problem``, and retried later."""
+    async def wait_for_takeover(self) -> None:
+        """Claim the backup for a node that is stopping. Return when it is the owner, or waiting is of no use."""
+        view = self._view
+        view.next_look_at = view.next_claim_at = -math.inf
+        await self.look_if_due(compares=True)
+        objections = view.objections
+        # A claim that could never be written is that of a drill with read-only credentials, or of a lost bucket.
+        answered_at = time.monotonic() if view.has_signaled else -math.inf
+        while self.needs_takeover and view.objections == objections:
+            if not view.error:
+                answered_at = time.monotonic()
+            elif time.monotonic() > answered_at + MAX_OUTAGE_SECONDS:
+                return
+            await asyncio.sleep(TICK_SECONDS)
+            await self.look_if_due()
+
+    async def look_if_due(self, *, compares: bool = False) -> None:
+        """Look at the records if it is time. An error of the bucket is recorded in ``problem``, and retried later.
+
+        With ``compares``, a candidate also compares its blocks with those in the bucket.
+        """
         view, spec = self._view, self._view.bucket.spec
         if spec is None or not view.instance.id or time.monotonic() < view.next_look_at:
             return
@@ -225,6 +286,8 @@ class BucketOwnership:
             async with self._lock:
                 with self.connect(spec) as store:
                     await self._look(store, view)
+                    if compares and view.standing is Standing.CANDIDATE:
+                        await self._compare_blocks(store, view)
         except ChecksumRequired:
             self.use_checksums(spec)
         except AgentWorldError as error:
@@ -248,20 +311,27 @@ class BucketOwnership:
                 await self._defend(store, view)
             view.needs_listing = view.standing is not Standing.OWNER
         view.error, view.looked_at, view.looked_ms = "", started_at, started_ms
-        if view.standing in (Standing.REFUSED, Standing.REPLACED):
+        if view.standing is Standing.REFUSED:
             view.next_look_at = math.inf
         else:
-            is_waiting = view.standing is Standing.CANDIDATE and not view.has_foreign_blocks
+            is_waiting = view.standing is Standing.CANDIDATE and view.has_signaled and not view.has_foreign_blocks
             view.next_look_at = started_at + (CANDIDATE_POLL_SECONDS if is_waiting else POLL_SECONDS)
 
     async def _list(self, store: ObjectStore, view: _View) -> None:
         instance, stored = view.instance, self._stored_standing()
         owners = await read_owners(store, self._ledger.genesis_hash)
         standing = standing_of(owners, instance, was_owner=stored == Standing.OWNER.value)
-        if standing in (Standing.CANDIDATE, Standing.REFUSED) and view.inherited_height is None:
+        if standing is not Standing.OWNER and view.inherited_height is None and not is_former_owner(owners, instance):
             # The nodes of a new copy must stop at the same block, although the original may still be uploading.
             claimed = None if stored else owners.claimed_height(instance)
             view.inherited_height = await self._inheritable_height(store) if claimed is None else claimed
+            view.bucket_height = view.inherited_height
+        if view.has_signaled and next_claim_id(owners, instance) != next_claim_id(view.owners, instance):
+            view.has_signaled = False
+            if standing is Standing.CANDIDATE:
+                view.objections += 1
+                pause = min(MAX_RECLAIM_SECONDS, POLL_SECONDS * 2 ** min(view.objections - 1, 16))
+                view.next_claim_at = time.monotonic() + pause
         if owners.select(OWNER, instance.party) != view.owners.select(OWNER, instance.party):
             view.waited_seconds = 0.0  # a new owner gets the whole time to object
         view.owners, view.standing = owners, standing
@@ -283,34 +353,40 @@ class BucketOwnership:
         return height if follows_rekey else rekey.height
 
     async def _advance_claim(self, store: ObjectStore, view: _View, *, elapsed: float) -> None:
-        instance = view.instance
+        claim_id = next_claim_id(view.owners, view.instance)
+        if view.has_lost_backup and not view.has_signaled:
+            # With the blocks of its successor in the bucket, a claim could only add records.
+            has_last_block = await self._compare_blocks(store, view)
+            if not has_last_block or time.monotonic() < view.next_claim_at or self.has_met_original():
+                return
         if self.has_met_original():
             # The original may be unable to object itself, and this copy will never get another block.
-            await self._write(store, view, OBJECTION)
+            await self._write(store, view, OBJECTION, claim_id)
             return
-        if instance.id not in view.owners.instance_ids(CLAIM, instance.party):
+        if claim_id not in view.owners.instance_ids(CLAIM, view.instance.party):
             view.has_signaled = False
-            await self._write(store, view, CLAIM, height=view.inherited_height or 0)
+            await self._write(store, view, CLAIM, claim_id, height=view.inherited_height or 0)
+            if next_claim_id(view.owners, view.instance) != claim_id:
+                return  # another node of this instance has ended this claim already
         if not view.has_signaled:
             # This signal did not exist when the claim did, so an owner that has seen the signal has seen the claim.
             await store.put(view.owners.next_signal_name(self._ledger.genesis_hash), _CONTENT)
             view.has_signaled, view.waited_seconds = True, 0.0
         elif elapsed < PERMIT_SECONDS:
             view.waited_seconds += elapsed
-        if view.waited_seconds >= TAKEOVER_SECONDS:
-            await self._take_over(store, view)
+        # An earlier release uploads without objecting.
+        if view.waited_seconds >= TAKEOVER_SECONDS and await self._compare_blocks(store, view):
+            await self._write(store, view, OWNER, claim_id, height=view.bucket_height)
+            log.info("taking over the backup after block %d, because no owner has objected", view.bucket_height)
 
-    async def _take_over(self, store: ObjectStore, view: _View) -> None:
-        """Become the owner if this node has the bucket's last block. An earlier release uploads without objecting."""
+    async def _compare_blocks(self, store: ObjectStore, view: _View) -> bool:
+        """Record whether the bucket has blocks of another instance, and return whether this node has its last block."""
         source = BucketSource(store, self._ledger.genesis_hash)
-        height = await source.last_height()
-        if height > self._ledger.height:
-            view.has_foreign_blocks = height > self.inherited_height or await self._differs(source, self._ledger.height)
-            return
-        view.has_foreign_blocks = await self._differs(source, height)
-        if not view.has_foreign_blocks:
-            await self._write(store, view, OWNER, height=height)
-            log.info("taking over the backup after block %d, because no original has objected", height)
+        height, own_height = await source.last_height(), self._ledger.height
+        is_ahead = height > max(own_height, self.last_readable_height or 0)
+        view.has_foreign_blocks = is_ahead or await self._differs(source, min(height, own_height))
+        view.bucket_height = height
+        return height <= own_height and not view.has_foreign_blocks
 
     async def _differs(self, source: BucketSource, height: int) -> bool:
         own_id = self._ledger.block_hash(height)
@@ -322,24 +398,22 @@ class BucketOwnership:
 
     def _lacks_record(self, view: _View) -> bool:
         # A world without blocks leaves no object behind, or the next installation would find a former world.
-        return self._ledger.height > 0 and view.instance.id not in view.owners.instance_ids(OWNER, view.instance.party)
+        return self._ledger.height > 0 and not view.owners.about(view.instance, OWNER)
 
     async def _defend(self, store: ObjectStore, view: _View) -> None:
         if self._lacks_record(view):
-            await self._write(store, view, OWNER)
+            await self._write(store, view, OWNER, view.instance.id)
         while view.standing is Standing.OWNER and (claims := open_claims(view.owners, view.instance)):
             log.info("a copy of this world has claimed the backup; objecting to instance %s", claims[0])
-            await self._write(store, view, OBJECTION, instance_id=claims[0])
+            await self._write(store, view, OBJECTION, claims[0])
 
-    async def _write(
-        self, store: ObjectStore, view: _View, kind: str, *, height: int = 0, instance_id: str = ""
-    ) -> None:
-        """Write a record, by default about this node's instance, and then learn what others have written meanwhile."""
+    async def _write(self, store: ObjectStore, view: _View, kind: str, instance_id: str, *, height: int = 0) -> None:
+        """Write a record, and then learn what others have written meanwhile."""
         party = view.instance.party
         record = Record(
             kind=kind,
             party=party,
-            instance_id=instance_id or view.instance.id,
+            instance_id=instance_id,
             term=1 + max((item.term for item in view.owners.select(OWNER, party)), default=0),
             height=height,
             time_ms=unix_ms(),

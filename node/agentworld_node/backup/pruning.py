@@ -7,6 +7,9 @@ The unit of pruning is one page, 256 blocks. The steps are ordered so that a cra
 2. Mark the page as verified, which tells a new node that it need not fetch these blocks. The mark is the page's table
    in the ``hash_index``, or before protocol version 6 its copy among the ``verified_pages``.
 3. Move the ledger's first height past the page in one transaction, then delete the blocks.
+
+A node that has started from a snapshot lacks the old pages. If its own bucket has them, it verifies and marks them
+there, and never stores them. The whole history might not fit on its disk.
 """
 
 from __future__ import annotations
@@ -25,11 +28,13 @@ from agentworld_client.bucket.layout import (
 )
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore
 from agentworld_client.bucket.progress import silence_timeout
+from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError
+from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.hash_index import HashIndex, Table
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.reader import FIELD, RESTORE_OBJECTS
@@ -88,18 +93,20 @@ class Pruner:
         return self.ledger.first_height - 1 - (self.pruned.height if self.is_intact else 0)
 
     def lowest_needed(self) -> int:
-        """Return the lowest height that a storage node must have on disk, and so must fetch from peers if it is
-        missing.
+        """Return the lowest height that a storage node must have on disk, and so must fetch if it is missing.
 
-        This is 1 if pruning is disabled, and otherwise the height after the last pruned block. Until a new node has
-        learned that height from the bucket, this is the first block that it already has.
+        This is 1 if pruning is disabled. Otherwise it is the first block that pruning would keep, unless older blocks
+        are neither pruned nor in the bucket.
         """
         if not self.is_enabled:
             return 1
-        if self.pruned.height or self._has_checked:
+        if not (self.pruned.height or self._has_checked):
+            # A new node does not backfill until it has read from the bucket how much of the history is there.
+            return self.ledger.first_height
+        if self.bucket.state.lacks_old_blocks:
             return self.pruned.height + 1
-        # A new node does not backfill until it has read from the bucket how much of the history is pruned.
-        return self.ledger.first_height
+        retained = self.ledger.retention.snapshots * self.ledger.genesis.parameters.snapshot_interval
+        return max(self.pruned.height + 1, first_on_page(max(1, self.ledger.height - retained)))
 
     async def run(self) -> None:
         """Prune old blocks and spot-check the pruned ones until canceled. A bucket error suspends only the pruning."""
@@ -120,7 +127,8 @@ class Pruner:
         if self.bucket.pruning_problem:
             return RETRY_SECONDS
         if self._has_checked and self._is_missing_history() and not self.pruned.is_damaged:
-            return RETRY_SECONDS  # a backfill can take hours
+            # A backfill can take hours, and a copy that may not write to the bucket lacks its history for good.
+            return CHECK_SECONDS if self.bucket.ownership.problem else RETRY_SECONDS
         has_work = self.pruned.is_damaged or self._is_missing_history() or self._next_page() is not None
         return 0.0 if has_work else CHECK_SECONDS
 
@@ -166,6 +174,8 @@ class Pruner:
                     raise BucketUnavailable(message, field=FIELD, remedy="check the object store") from None
                 state.has_pruned_blocks = True
                 await self.ledger.retention.delete_archived()  # a crash may have interrupted the last deletion
+                if await self._verify_missing_page(store, state):
+                    continue
                 first = self._next_page()
                 if first is None:
                     return
@@ -197,6 +207,7 @@ class Pruner:
         """Record which blocks other nodes have verified and pruned, so that a new node does not fetch them."""
         if self.bucket.ownership.standing is None:
             return  # another copy of the world may have verified the last pages
+        state = self.bucket.state
         if self._is_missing_history():
             last_missing = self.ledger.first_height - 1
             pages = await count_pages(
@@ -209,8 +220,19 @@ class Pruner:
             if (height := min(pages * PAGE_ROWS, last_missing)) > self.pruned.height:
                 self._sampled_spec = None
                 await self.ledger.retention.mark_archived(height)
+        state.lacks_old_blocks = self._is_missing_history() and not await self._has_last_missing_block(store)
         # A node without blocks may yet start from a snapshot, and must then check again before it backfills.
         self._has_checked = self.ledger.first_height > 1
+
+    async def _has_last_missing_block(self, store: ObjectStore) -> bool:
+        """Return whether the bucket has the parent of this node's first block, and so the blocks before it too."""
+        block = await asyncio.to_thread(self.ledger.block, self.ledger.first_height)
+        try:
+            source = BucketSource(store, self.ledger.genesis_hash)
+            return block is not None and await source.block_id(block.height - 1) == block.prev_block_hash
+        except (*UNREADABLE, InvalidField) as error:
+            log.info("fetching more old blocks, because the bucket has a damaged one: %s", error)
+            return False
 
     async def _is_verified(self, store: ObjectStore, height: int) -> bool:
         """Return whether a node has marked the page of this height as verified."""
@@ -273,6 +295,39 @@ class Pruner:
         for height in range(first, first_local):
             heights |= dict.fromkeys(blob_ids_of(await self.pruned.check(source, height)), height)
         return heights | await verify_segments(self.ledger, store, heights=range(first_local, last + 1))
+
+    # Blocks that this node has never had
+
+    async def _verify_missing_page(self, store: ObjectStore, state: BucketState) -> bool:
+        """Verify the next missing page in the bucket, and count it as pruned. Return False if none is due."""
+        first = first_on_page(self.pruned.height + 1)
+        last = first + PAGE_ROWS - 1
+        is_due = self._is_missing_history() and last < min(self.lowest_needed(), self.bucket.uploaded_height)
+        if not is_due or state.lacks_old_blocks or self.bucket.problem:
+            return False
+        started_at = time.monotonic()
+        source, heights = BucketSource(store, self.ledger.genesis_hash), dict[str, int]()
+        parent_hash = await source.block_id(first - 1) if first > 1 else None
+        for height in range(first, last + 1):
+            bundle = await self.pruned.check(source, height)
+            block_hash = block_hash_of(bundle.block)
+            is_linked = parent_hash in (None, bundle.block.prev_block_hash)
+            if not is_linked or self.ledger.block_hash(height) not in (None, block_hash):
+                raise divergent_history_error(height)
+            heights |= dict.fromkeys(blob_ids_of(bundle), height)
+            parent_hash = block_hash
+        if writes_segments(self.ledger):
+            index, page = HashIndex(store, self.ledger.genesis_hash), first // PAGE_ROWS
+            await index.merge(page, partial(self._read_page, store))
+            await index.add_page(page, heights)
+        else:
+            await VerifiedPages(ledger=self.ledger, store=store).mark(first)
+        if self.bucket.state is not state:
+            return False
+        await self.ledger.retention.mark_archived(min(last, self.ledger.first_height - 1))
+        log.info("verified the blocks up to height %d in the bucket, instead of fetching them", last)
+        await asyncio.sleep(min(time.monotonic() - started_at, RETRY_SECONDS))  # new blocks take priority
+        return True
 
     # Blocks that are about to be pruned
 

@@ -207,11 +207,18 @@ class BucketReader:
                     break
             return bool(blobs)
 
-        await self.request(download)
+        # A blob without a known block belongs to a recent one, or to the snapshot from which the node starts.
+        newest = max(((heights or {}).get(blob_id, self.ledger.height) for blob_id in blob_ids), default=0)
+        await self.request(download, height=newest)
         return blobs
 
-    async def request(self, operation: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Run ``operation`` on the bucket, and return its result.
+    async def request(
+        self,
+        operation: Callable[[BucketSource], Awaitable[T]],
+        *,
+        height: int | None = None,  # noqa: ARG002 - it matters only for a reader of two buckets
+    ) -> T | None:
+        """Run ``operation`` on the bucket, and return its result. ``height`` is that of the block that it reads.
 
         Returns None if there is no bucket, if reads are suspended, or if the operation fails. The error is then
         recorded in ``problem``; it is raised only if this node's ledger has failed.

@@ -37,6 +37,7 @@ from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
 from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
+from agentworld_node.backup.stop_report import describe_stop
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +51,11 @@ SEGMENT_POLL_SECONDS = 0.5
 MAX_LAG_SECONDS = 30.0
 # The status names at most this many other worlds in the bucket.
 MAX_OTHER_WORLDS = 8
+UPLOAD_ATTEMPTS = 6
+"""The attempts of a stopping node after its takeover."""
+_NO_TAKEOVER = (
+    "this world has not taken over the backup. To upload its blocks, start it again, and let `agentworld down` wait"
+)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -240,46 +246,66 @@ class BucketUploader(BucketReader):
         """Whether this node has a bucket to read from: the world's own, or the one from which it was restored."""
         return self.spec() is not None or (self.restore_bucket is not None and self.restore_bucket.spec() is not None)
 
-    async def request(self, operation: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Run ``operation`` on the world's bucket, and if that yields nothing, on the bucket it was restored from.
+    async def request(
+        self, operation: Callable[[BucketSource], Awaitable[T]], *, height: int | None = None
+    ) -> T | None:
+        """Run ``operation`` on the world's bucket and on the bucket it was restored from, until one yields something.
 
-        The second bucket has only the history up to the restore. Returns None if there is no bucket, or if a bucket
-        that may have the data has failed.
+        The second bucket has only the history up to the restore. It is asked first for a ``height`` in that history,
+        because the world's own bucket may be new. Returns None if there is no bucket, or if a bucket that may have the
+        data has failed.
         """
-        result = await super().request(operation)
-        if result or self.restore_bucket is None or self.restore_bucket.spec() is None:
+        older = self.restore_bucket
+        if older is None or older.spec() is None:
+            return await super().request(operation)
+        if height is not None and height <= (older.last_readable_height or 0):
+            older_result = await older.request(operation)
+            return older_result or await super().request(operation) or older_result
+        if result := await super().request(operation):
             return result
-        older_result = await self.restore_bucket.request(operation)
+        older_result = await older.request(operation)
         if not older_result and result is None and self.spec() is not None:
             # The world's own bucket did not answer, and may hold newer data. An empty result would claim that there is
             # nothing more to fetch.
             return None
         return older_result
 
+    async def take_over(self) -> None:
+        """Wait for the takeover of the backup when the node shuts down, and then upload. Call ``finish`` afterwards."""
+        await self.ownership.wait_for_takeover()
+        for _ in range(UPLOAD_ATTEMPTS):
+            spec, state = self.spec(), self.state
+            if spec is None or not self.ownership.is_owner:
+                return
+            try:
+                await self._upload_remaining(spec, state)
+            except AgentWorldError as error:
+                log.warning("failed to upload the last blocks: %s", error)
+            if self.height >= self.ledger.height:
+                return
+            await asyncio.sleep(MAX_POLL_SECONDS)  # the bucket may recover, or the backfill may end
+
     async def finish(self, *, seconds: float) -> None:
         """Upload the remaining blocks when the node shuts down, within a timeout of ``seconds``.
 
-        A bucket error or timeout is not raised. If blocks are still missing from the bucket, a warning is logged.
+        A bucket error or timeout is not raised. The result is logged, in the form that ``stop_report`` reads.
         """
         spec = self.spec()
-        if spec is None or self.ledger.height == 0:
+        if spec is None:
             return
         failure, newest = "", self.ledger.height
         try:
             async with asyncio.timeout(seconds):
-                await self._upload_remaining(spec, self.state)
+                if newest:
+                    await self._upload_remaining(spec, self.state)
         except (AgentWorldError, TimeoutError) as error:
             failure = str(error) or f"the upload timed out after {seconds:g} s"
         if self.damage:
             log.warning("%s", self.damage)
-        if self.height >= newest:
-            log.info("the bucket has all blocks up to %d", newest)
-        elif self.ownership.blocker:
-            log.warning("the bucket lacks any blocks that were committed here: %s", self.ownership.blocker)
-        else:
-            log.warning(
-                "the bucket lacks the blocks after %d, up to %d: %s", self.height, newest, failure or self.lag_reason
-            )
+        saved = self.height if self.ownership.is_owner else self.ownership.saved_height
+        reason = (self.ownership.problem or _NO_TAKEOVER) if self.ownership.blocker else failure or self.lag_reason
+        report = describe_stop(newest, saved=saved, reason=reason)
+        log.log(logging.INFO if (saved or 0) >= newest else logging.WARNING, "%s", report)
 
     async def _upload_remaining(self, spec: ObjectStoreSpec, state: BucketState) -> None:
         await self.ownership.require(spec)

@@ -98,6 +98,14 @@ class VerifiedPages:
         for name in (page_name(genesis_hash, first), verified_page_name(genesis_hash, first)):
             await ensure_object(self.store, name, encode_page(rows))
 
+    async def mark(self, first: int) -> None:
+        """Write the verified copy of an index page whose blocks the caller has just read through that page."""
+        name = page_name(self.ledger.genesis_hash, first)
+        rows = await _read_rows(self.store, name)
+        if len(rows) != PAGE_ROWS:
+            raise BucketUnavailable(f"the block index {name} is incomplete", field=FIELD, remedy=RESTORE_OBJECTS)
+        await ensure_object(self.store, verified_page_name(self.ledger.genesis_hash, first), encode_page(rows))
+
     async def _verify_block(self, height: int, listed: Row | None) -> Row:
         """Make sure that the bucket has all blobs of a block, and return the index row that refers to them."""
         row, block, blobs = await asyncio.to_thread(self._read_local, height)

@@ -89,6 +89,12 @@ class VoteReportExchange:
         self._restarted.set()
         self._wake.set()
 
+    @property
+    def needs_all_members(self) -> bool:
+        """Whether this validator has lost its vote record, and so waits for the reports of all members."""
+        recovery = self.engine.recovery
+        return recovery is not None and bool(recovery.peers_asked) and not (recovery.is_complete or recovery.is_waived)
+
     def blocker(self) -> str | None:
         """Return why this validator cannot vote until peers have reported its earlier votes, or None if it need not
         wait.
@@ -108,7 +114,7 @@ class VoteReportExchange:
         names = ", ".join(recovery.missing[:MAX_NAMES])
         if len(recovery.missing) > MAX_NAMES:
             names += f" and {len(recovery.missing) - MAX_NAMES} more"
-        if recovery.is_complete or recovery.is_waived:
+        if not self.needs_all_members:
             return (
                 "the validator needs a quorum of the members to report its earlier votes, and has no response from "
                 f"{names}"

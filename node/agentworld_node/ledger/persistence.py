@@ -17,7 +17,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from agentworld_client.disk_time import VOLUME_REMEDY
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_node.ledger.data_dir import DataDir
@@ -30,7 +29,12 @@ log = logging.getLogger(__name__)
 WRITE_RETRY_SECONDS = 1.0
 CHECKPOINT_BYTES = 16 * 1024 * 1024
 """A checkpoint starts after this many bytes of writes. This limits the WAL that a start after a crash must read."""
-LIMIT_REMEDY = "increase that limit, or enable spec.storage.pruneToBucket"
+HEADROOM = 0.1
+"""The share of a node's space that background work leaves free for new blocks."""
+
+
+class NoHeadroom(Busy):
+    """Background work has paused, because it would take the space that new blocks need."""
 
 
 class Persistence:
@@ -43,6 +47,8 @@ class Persistence:
         self.retries_writes = True
         self.max_bytes = 0
         """The size of the world database at which the node stops accepting new work. 0 means no limit."""
+        self.is_pruning: Callable[[], bool] = bool
+        """Returns whether pruning is enabled already, so that it is no remedy for a lack of space."""
         self.space = DiskSpace(data_dir.world, data_dir.votes, files)
         self._is_at_limit = False
         self._is_short = False  # whether only the reserve is left
@@ -71,18 +77,34 @@ class Persistence:
         """The reason why the node temporarily accepts no new work, or None if it does accept work."""
         if self.full and self._is_at_limit:
             cause = "the data directory is full: it has reached spec.storage.maxBlobBytes"
-            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=LIMIT_REMEDY)
+            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=self.remedy(is_size_limit=True))
         if self.full and self._reclaim_problem:
-            remedy = "expand the volume, or free up 64 MiB of disk space and enable spec.storage.pruneToBucket"
+            remedy = "expand the volume, or free up 64 MiB of disk space"
+            remedy += "" if self.is_pruning() else " and enable spec.storage.pruneToBucket"
             cause = "the data directory is full, and has no room even for pruning"
             return WriteProblem(state=STORAGE_FULL, cause=cause, remedy=remedy)
         if self.full:
-            return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=VOLUME_REMEDY)
+            remedy = self.remedy(is_size_limit=False)
+            return WriteProblem(state=STORAGE_FULL, cause="the data directory is full", remedy=remedy)
         # Report the first locked file, if any. The dict is copied because this may run outside the event loop.
         for name in tuple(self._locked_files.values()):
             remedy = "close the program that is writing to the file (use `fuser` to find it)"
             return WriteProblem(state=STORAGE_LOCKED, cause=f"another process has locked {name}", remedy=remedy)
         return None
+
+    def remedy(self, *, is_size_limit: bool) -> str:
+        """Return the advice for a lack of space, which is due to ``max_bytes`` or else to the volume."""
+        remedy = "increase that limit" if is_size_limit else "expand the volume or free up disk space"
+        return remedy if self.is_pruning() else f"{remedy}, or enable spec.storage.pruneToBucket"
+
+    def check_headroom(self, size: int) -> None:
+        """Raise NoHeadroom unless background work can store ``size`` bytes, and still leave room for new blocks."""
+        used, room = self.used_bytes, self.space.room()
+        if self.max_bytes and used + size > (1 - HEADROOM) * self.max_bytes:
+            message = "the data directory has nearly reached spec.storage.maxBlobBytes"
+            raise NoHeadroom(message, remedy="increase that limit")
+        if self.full or (room is not None and used + size > (1 - HEADROOM) * (used + room)):
+            raise NoHeadroom("the data directory is nearly full", remedy="expand the volume or free up disk space")
 
     def fail(self, error: AgentWorldError) -> None:
         """Mark the ledger as failed, and wake the tasks in ``wait_for_failure``. Only the first error is kept.

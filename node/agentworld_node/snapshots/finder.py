@@ -56,7 +56,8 @@ class SnapshotFinder:
         if found or answer or ledger.first_height == 1:
             return max(found, answer or 0)
         # After a restore, the old blocks are only in the bucket until the backfill has reached them.
-        if (in_bucket := await self.pruned.bucket.request(lambda source: source.snapshot_before(height))) is not None:
+        in_bucket = await self.pruned.bucket.request(lambda source: source.snapshot_before(height), height=height)
+        if in_bucket is not None:
             return in_bucket
         # A peer of an earlier release cannot answer, but its disk or bucket may have the snapshot of this height.
         return height if answer is None else 0

@@ -83,7 +83,7 @@ class SnapshotBuilder:
                 await self.ledger.persistence.write(partial(kept.mark_examined, height))
 
     async def _keep(self, snapshot: EncodedSnapshot) -> None:
-        await self.ledger.persistence.wait_for_room()
+        self.ledger.persistence.check_headroom(sum(map(len, snapshot.blobs.values())))
         await self.ledger.persistence.write(partial(self.ledger.kept.keep, snapshot.manifest, snapshot.blobs))
 
     async def _state_at(self, height: int, *, earlier: StateView | None = None) -> StateView:
@@ -109,7 +109,7 @@ async def rebuild_snapshot(bucket: BucketReader, blob_ids: Collection[str] | Non
     With ``blob_ids``, only a snapshot that has one of them counts.
     """
     for block in await asyncio.to_thread(_find_snapshots, bucket.ledger, blob_ids):
-        if await bucket.request(partial(_rebuild, bucket.ledger, block)):
+        if await bucket.request(partial(_rebuild, bucket.ledger, block), height=block.height):
             return True
     return False
 

@@ -7,6 +7,8 @@ The backfill fetches old blocks in descending order, as far back as the node's r
 verified against the parent hash in its successor, so it does not have to be executed. Old blocks that a client requests
 are fetched from peers or the bucket, verified by their commit certificates, and not stored.
 
+The backfill pauses before it takes the space that new blocks need.
+
 A ledger has no gaps, so the backfill waits at a block that is damaged in the bucket and that no peer has. Such damage
 does not count as a failure of the bucket, which would suspend the reads of all other blocks.
 """
@@ -65,6 +67,7 @@ from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import decode_receipts, result_refs
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.ledger.persistence import NoHeadroom
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
@@ -110,6 +113,9 @@ class HistoryFetcher:
     def __post_init__(self) -> None:
         self._seconds_per_block = 0.0  # since the last failure
         self._batch_size = BLOCKS_PER_REQUEST
+        self._next_block_bytes = 0  # known only after that block has not fitted
+        self.pause = ""
+        """A message that says why the backfill has paused for lack of space, or an empty string."""
         # Whether the last snapshot interval of blocks is on disk, or the backfill can get no further for now.
         self._has_recent_blocks = False
         self._ledger_started = asyncio.Event()  # set whenever the ledger starts from a snapshot or from block 1
@@ -318,14 +324,14 @@ class HistoryFetcher:
         try:
             return await self.content.requester.request(GET_BLOCKS, request, parse_response)
         except AgentWorldError as error:
-            if bundles := await self._read_bucket(read_blocks):
+            if bundles := await self._read_bucket(read_blocks, start):
                 return bundles
             if isinstance(error, NotFound):
                 error.remedy = error.remedy or "after a restore, wait until the nodes have fetched the history"
             raise
 
-    async def _read_bucket(self, read: Callable[[BucketSource], Awaitable[T]]) -> T | None:
-        """Return the result of ``read``, or None if no bucket answers. Raises _BucketDamaged."""
+    async def _read_bucket(self, read: Callable[[BucketSource], Awaitable[T]], height: int) -> T | None:
+        """Return the result of ``read`` for a block, or None if no bucket answers. Raises _BucketDamaged."""
         errors = list[AgentWorldError]()
 
         async def attempt(source: BucketSource) -> T | None:
@@ -337,7 +343,7 @@ class HistoryFetcher:
                 errors.append(error)
                 return None
 
-        result = None if self.bucket is None else await self.bucket.request(attempt)
+        result = None if self.bucket is None else await self.bucket.request(attempt, height=height)
         if errors and not result:
             raise _BucketDamaged(f"{BACKUP_DAMAGED}: {errors[-1]}") from errors[-1]
         return result
@@ -449,11 +455,15 @@ class HistoryFetcher:
                 self._note_failure(error, bucket_state)
             await asyncio.sleep(backoff.delay)
             backoff.increase()
-        self._has_recent_blocks, self._bucket_state.backfill_damage = True, ""
+        self._has_recent_blocks, self._bucket_state.backfill_damage, self.pause = True, "", ""
 
     def _note_failure(self, error: AgentWorldError, bucket_state: BucketState) -> None:
         self._has_recent_blocks, self._seconds_per_block = True, 0.0
-        if not isinstance(error, _BucketDamaged):
+        pause = f"paused fetching the blocks before height {self.ledger.first_height}, because {error}"
+        was_paused, self.pause = self.pause, pause if isinstance(error, NoHeadroom) else ""
+        if self.pause:
+            log.log(logging.DEBUG if was_paused else logging.WARNING, "%s", pause)
+        elif not isinstance(error, _BucketDamaged):
             log.info("failed to backfill the blocks before height %d, will retry: %s", self.ledger.first_height, error)
         elif str(error) != bucket_state.backfill_damage:
             bucket_state.backfill_damage = str(error)
@@ -465,11 +475,13 @@ class HistoryFetcher:
         started_at, start_height = clock(), self.ledger.first_height
         while self.ledger.first_height > (target_height := self._target_height()):
             batch_started_at = clock()
+            self.ledger.persistence.check_headroom(self._next_block_bytes)
             if self.ledger.write_problem:
                 raise Busy(str(self.ledger.write_problem))
             await self._backfill_batch(target_height)
             if (fetched := start_height - self.ledger.first_height) > 0:
                 self._bucket_state.backfill_damage, self._seconds_per_block = "", (clock() - started_at) / fetched
+                self.pause = ""
             if self._has_recent_blocks:
                 # New blocks take priority over old ones. Sleep as long as this round took, so that the backfill uses at
                 # most half of the time.
@@ -511,6 +523,8 @@ class HistoryFetcher:
             bundles += await self._fetch_blocks(start + len(bundles), end - start - len(bundles))
             responses += 1
         await asyncio.to_thread(self._verify_hash_chain, bundles)
+        if not await self._fits(bundles):
+            return
         links = self.content.expect_results(bundle.block for bundle in bundles)
         try:
             await self.content.store(links, self.ledger)
@@ -519,11 +533,24 @@ class HistoryFetcher:
             raise
         await self.ledger.add_history(bundles)
 
+    async def _fits(self, bundles: Sequence[BlockBundle]) -> bool:
+        """Return whether a batch leaves room for new blocks. If not, the next one is smaller or has to wait."""
+        size = await asyncio.to_thread(lambda: sum(map(_estimate_size, bundles)))
+        try:
+            self.ledger.persistence.check_headroom(size)
+        except NoHeadroom:
+            self._batch_size = max(1, len(bundles) // 2)
+            self._next_block_bytes = size if len(bundles) == 1 else 0
+            return False
+        self._next_block_bytes = 0
+        return True
+
     async def _find_damaged_result(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Raise _BucketDamaged if the bucket lacks the last of the events and receipts that could not be fetched."""
         links = (link for bundle in reversed(bundles) for link in result_refs(bundle.block))
         if missing := next((link for link in links if not self.ledger.has_blob(link.blob_hash)), None):
-            await self._read_bucket(lambda source: source.blob(missing.blob_hash, height=missing.height))
+            height = missing.height
+            await self._read_bucket(lambda source: source.blob(missing.blob_hash, height=height), height)
 
     def _verify_hash_chain(self, bundles: tuple[BlockBundle, ...]) -> None:
         """Raise HashMismatch unless the blocks form a hash chain that leads to the ledger's first block."""
@@ -535,6 +562,11 @@ class HistoryFetcher:
                     "the block's hash does not match the parent hash in the next block", field="height", value=height
                 )
             following = bundle.block
+
+
+def _estimate_size(bundle: BlockBundle) -> int:
+    """Return an upper estimate of a block's size on disk. Its receipts and index rows are smaller than its actions."""
+    return 2 * len(encode(bundle)) + sum(segment.size_bytes for segment in bundle.block.segments)
 
 
 async def _require_blob(request: GetContents, _peer_id: str, response: bytes) -> None:

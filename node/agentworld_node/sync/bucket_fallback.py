@@ -101,7 +101,7 @@ class BucketFallback:
                 self._has_more = self._snapshot_tries_left < SNAPSHOT_TRIES
                 self._restoring, self._next_attempt_at = was_restoring, now + RETRY_DELAY_SECONDS
                 return ()
-        blocks = await self.bucket.request(lambda source: self._read_blocks(source, first_height))
+        blocks = await self.bucket.request(lambda source: self._read_blocks(source, first_height), height=first_height)
         if blocks and self.ledger.block_hash(first_height - 1) not in (None, blocks[0].block.prev_block_hash):
             blocks = ()  # they continue another copy of the world
         self._has_more = bool(blocks)

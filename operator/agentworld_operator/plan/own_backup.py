@@ -25,11 +25,13 @@ def find_own_backup(owners: Owners, instance: Instance, *, bucket_height: int) -
     if standing is Standing.REFUSED:
         return OwnBackup(0, f"the original world is alive and owns the bucket, so this copy has no backup. {_GUIDE}")
     if successor := find_successor(owners, instance):
+        if bucket_height <= successor.height:  # the nodes take the backup back when they run again
+            return OwnBackup(bucket_height)
         problem = (
             f"a restored copy has taken over the backup after height {successor.height}, so a restore would not return"
             f" this world. Keep the validators' volumes. {_GUIDE}"
         )
-        return OwnBackup(min(bucket_height, successor.height), problem)
+        return OwnBackup(successor.height, problem)
     if (claimed := owners.claimed_height(instance)) is not None:
         return OwnBackup(min(bucket_height, claimed))
     # Nodes before 0.5.0 upload without any record.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from agentworld_client.status import STOPPING, height_to_have
+from agentworld_client.status import SyncKind, height_to_have
 from agentworld_control import conditions as reasons
 from agentworld_control.membership import MembershipResult
 from agentworld_core.planning.topology import IMPLIED_LABEL
@@ -71,7 +71,7 @@ def observe_cluster(
     }
     gateways, observers = _observe_followers(scope, "gateway"), _observe_followers(scope, "observer")
     # A node may learn that its pod is being deleted before our list of pods shows it.
-    stopping = [name for name, status in nodes.statuses.items() if status.sync_reason == STOPPING]
+    stopping = [name for name, status in nodes.statuses.items() if status.is_out_of_sync(SyncKind.STOPPING)]
     return ClusterObservation(
         validators=validators,
         gateways=gateways,

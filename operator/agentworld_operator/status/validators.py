@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.status import SYNCING, NodeStatus
+from agentworld_client.status import SYNCING, NodeStatus, SyncKind
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, true, unknown
 from agentworld_control.health_checks import STALLED_MS
-from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.manifests.statuses import ValidatorStatus
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.resources.status import (
@@ -125,7 +124,7 @@ def _sync_blocker(status: NodeStatus) -> str:
 
     Return ``""`` if the reason would change with every block, because each change would cause a status write.
     """
-    if status.sync_reason.startswith(VOTE_RECORD_LOST):
+    if status.is_out_of_sync(SyncKind.VOTES_LOST):
         return status.sync_reason
     if status.sync_state == SYNCING and status.sync_reason:
         return f"the validator is not catching up yet: {status.sync_reason}"

@@ -16,7 +16,6 @@ from typer.testing import CliRunner, Result
 from agentworld_cli import local_worlds
 from agentworld_cli.app import FAILED, NO_ANSWER, app
 from agentworld_cli.commands import status as status_command
-from agentworld_cli.commands.down import _incomplete_backup_warning
 from agentworld_cli.commands.up import next_steps
 from agentworld_cli.local.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
 from agentworld_cli.local_worlds import (
@@ -331,25 +330,6 @@ class TestInitListAndReset:
         assert (result.exit_code, home.genesis_file.exists()) == (FAILED, True)
         assert "agentworld reset aurora" in result.stderr
         assert invoke("reset", "--yes", "aurora").exit_code == 0
-
-
-@pytest.mark.parametrize(
-    ("said", "lacks"),
-    [
-        (["the bucket lacks the blocks after 7, up to 9: it is full"] * 2, True),
-        (["the bucket lacks the blocks after 7, up to 9: it is full", "the bucket has all blocks up to 9"], False),
-        (["the backup is damaged: a segment is truncated", "the bucket has all blocks up to 9"], True),
-        (["node aurora-0 stops at height 9"], False),
-    ],
-)
-def test_down_warns_if_the_bucket_is_missing_blocks(tmp_path: Path, said: list[str], *, lacks: bool) -> None:
-    earlier = "the bucket has all blocks up to 7\n"
-    for number, words in enumerate(said):
-        log = tmp_path / "nodes" / f"aurora-{number}" / "log"
-        log.parent.mkdir(parents=True)
-        log.write_text(f"{earlier}22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\na peer left\n")
-    log_sizes = dict.fromkeys(tmp_path.glob("nodes/*/log"), len(earlier))
-    assert _incomplete_backup_warning(log_sizes) == (said[0] if lacks else "")
 
 
 class TestNamesAndRemedies:

@@ -9,6 +9,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.status import (
     IN_SYNC,
+    NO_PEER,
     ActiveModule,
     AlertsState,
     Epoch,
@@ -69,6 +70,7 @@ DOCUMENT: dict[str, Any] = {
     "sync": {
         "state": "lagging",
         "reason": "1 block behind",
+        "kind": "behind",
         "lag": 1,
         "behind": True,
         "regaining": True,
@@ -110,6 +112,7 @@ DOCUMENT: dict[str, Any] = {
         "bucket_keys": True,
         "bucket_complete_ms": 9,
         "bucket_height": 6,
+        "bucket_needs_takeover": True,
         "bucket_needed_blocks": 2,
         "bucket_needed_ms": 60_000,
         "bucket_late": "one block is on its way",
@@ -188,6 +191,7 @@ STATUS = NodeStatus(
     writer_term=2,
     sync_state="lagging",
     sync_reason="1 block behind",
+    sync_kind="behind",
     lag=1,
     behind=True,
     regaining=True,
@@ -224,6 +228,7 @@ STATUS = NodeStatus(
     bucket_height=6,
     bucket_needed_blocks=2,
     bucket_needed_ms=60_000,
+    bucket_needs_takeover=True,
     bucket_late="one block is on its way",
     recovery_point_ms=30_000,
     bucket_other_worlds=("ef" * 32,),
@@ -289,6 +294,12 @@ def test_unknown_values_are_serialized_as_null() -> None:
     assert document["writer"] == {"holder": None, "term": 0}
     assert document["sync"]["reason"] is None
     assert NodeStatus.from_json(document) == NodeStatus(node_id="aurora-0")
+
+
+def test_only_a_node_that_reports_no_kind_is_judged_by_the_text_of_its_reason() -> None:
+    assert NodeStatus(sync_reason=f"{NO_PEER}: cannot resolve a name").awaits_quorum
+    assert NodeStatus(sync_reason="another text", sync_kind="no_quorum").awaits_quorum
+    assert not NodeStatus(sync_reason=NO_PEER, sync_kind="behind").awaits_quorum
 
 
 def test_extra_and_missing_fields_are_tolerated() -> None:

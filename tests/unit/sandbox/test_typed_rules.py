@@ -354,6 +354,23 @@ def test_a_single_type_expression_is_noticed(code):
     run("shop", collect_files("shop", "shop.py", code.encode(), None))
 
 
+@pytest.mark.parametrize(
+    ("files", "count"),
+    [
+        ({"kinds.py": "FISH = 1", "kinds/__init__.py": '"""Nothing yet."""'}, 1),
+        ({"kinds.py": "FISH = 1", "kinds/__init__.py": "FISH = 2"}, 0),
+        ({"kinds.py": "FISH = 1"}, 0),
+    ],
+)
+def test_the_use_of_a_file_that_an_empty_package_hides_is_a_warning(tmp_path, files, count):
+    code = (
+        "import kinds as k\nfrom agentworld import on\n\n@on('shop.buy')\ndef buy(state, action):\n    return k.FISH\n"
+    )
+    script, found = save(tmp_path, {"shop.py": code, **files}), []
+    build_script("shop.py", script.read_bytes(), beside=tmp_path, report=found.extend)
+    assert [(item.line, "kinds.py" in item.message) for item in found] == [(6, True)] * count
+
+
 def test_a_directory_does_not_hide_a_standard_module(tmp_path):
     script = save(tmp_path, {"shop.py": "from json import dumps", "json/dumps.py": "?"})
     assert "<json>" in [name for _, name, _ in collect_files("shop", "shop.py", script.read_bytes(), tmp_path)]

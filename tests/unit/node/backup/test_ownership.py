@@ -14,8 +14,9 @@ from unittest.mock import AsyncMock
 import pytest
 from obstore.store import MemoryStore
 
+from agentworld_client.bucket.layout import Head, encode_head, head_name
 from agentworld_client.bucket.object_store import ObjectStore
-from agentworld_client.bucket.owners import Standing
+from agentworld_client.bucket.owners import CLAIM, OWNER, Standing, parse_owners
 from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.world_spec import StorageSpec
 from agentworld_core.planning.node_config import Instance, NodeSettings, SealedKeys
@@ -84,6 +85,12 @@ class Drill:
     def site(self, instance: Instance, height: int = 1) -> Site:
         return Site(self.objects, instance, height)
 
+    def records(self) -> list[str]:
+        return sorted(item["path"] for item in self.objects.list().collect() if "/owners/" in item["path"])
+
+    def add_block(self, height: int) -> None:
+        self.objects.put(head_name("cd" * 32), encode_head(Head(height, "ef" * 32)))
+
     async def run(self, seconds: int, *sites: Site) -> None:
         for _ in range(0, seconds, 10):
             for site in sites:
@@ -131,10 +138,45 @@ async def test_returning_original_learns_of_the_takeover_before_it_writes(drill:
     original = await drill.original() if has_record else drill.site(ORIGINAL)
     copy = drill.site(COPY)
     await drill.run(200, copy)
+    drill.add_block(5)
     assert not await original.may_write()
     assert "before 1970-01-01T00:01:30Z" in original.ownership.problem
-    await drill.run(200, original, copy)
-    assert await copy.may_write()
+    records = drill.records()
+    await drill.run(400, original)
+    assert (await copy.may_write(), drill.records()) == (True, records)
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+async def test_original_takes_the_backup_back_from_an_idle_copy(drill: Drill, *, has_record: bool) -> None:
+    original = await drill.original() if has_record else drill.site(ORIGINAL)
+    copy = drill.site(COPY)
+    await drill.run(200, copy)
+    await drill.run(400, original, copy)
+    assert (await original.may_write(), await copy.may_write()) == (False, True)
+    await drill.run(600, original)
+    assert await original.may_write()
+
+    # The copy has now been an owner too, but an objection of its original is final.
+    copy.restart()
+    await drill.run(100, copy, original)
+    await drill.run(900, copy)
+    assert copy.ownership.standing is Standing.REFUSED
+
+
+async def test_former_owner_adds_few_records_beside_a_living_successor(drill: Drill) -> None:
+    original, copy = await drill.original(), drill.site(COPY)
+    await drill.run(200, copy)
+    await drill.run(4000, original, copy)
+    assert "stop the copy" in original.ownership.problem
+    assert len(drill.records()) <= 4 + 3 * 6
+
+
+async def test_repeated_claim_has_an_id_to_which_release_0_5_0_objects(drill: Drill) -> None:
+    original, copy = await drill.original(), drill.site(COPY)
+    await drill.run(200, copy)
+    await drill.run(10, original)
+    owners = parse_owners(drill.records())
+    assert owners.instance_ids(CLAIM, "") - owners.instance_ids(OWNER, "") == {f"{ORIGINAL.id}1"}
 
 
 @pytest.mark.parametrize("victim", ["original", "copy", "recovery"])

@@ -84,7 +84,7 @@ async def test_old_damage_is_named_and_its_repair_is_noticed(
 async def test_a_failure_does_not_start_a_replay_from_block_1() -> None:
     source, outages = Mock(), [None] * (bucket_fallback.SNAPSHOT_TRIES + 1)
 
-    async def request(operation):
+    async def request(operation, **_):
         try:
             return outages.pop() if outages else await operation(source)
         except NotFound:

@@ -1,0 +1,97 @@
+"""The stop of a restored world that does not own its backup yet, with real processes and the default times."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pyrage
+import pytest
+import yaml
+
+from agentworld_node.backup.ownership import TAKEOVER_SECONDS
+from agentworld_supervisor.ports import free_port
+from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.test_pruning import run_json
+from tests.integration.test_restore_drill import register
+from tests.integration.worlds import CLI, LocalWorld, world
+
+
+class Restored:
+    """A stopped original with one block, and the world that was restored from its bucket."""
+
+    def __init__(self, folder: Path, port: int):
+        identity = pyrage.x25519.Identity.generate()
+        (folder / "key.txt").write_text(f"{identity}\n")
+        (folder / "s3.yaml").write_text(yaml.safe_dump(SECRET))
+        (folder / "copy").mkdir()
+        backup = {"recipients": [str(identity.to_public())]}
+        manifest = world(1, gateway={"replicas": 0}, storage={"objectStore": object_store(port)}, backup=backup)
+        self.original, self.copy = LocalWorld(folder, manifest, SECRET), LocalWorld(folder / "copy", manifest, SECRET)
+        url = f"http://127.0.0.1:{port}/worlds/games/aurora"
+        self.bucket = [url, "-f", str(folder / "s3.yaml"), "--identity", str(folder / "key.txt")]
+
+    async def bucket_height(self) -> int:
+        return (await run_json("verify", "--bucket", *self.bucket))["height"]
+
+
+async def down(local: LocalWorld, *words: str, interrupts: bool = False) -> tuple[str, str]:
+    """Run `agentworld down`, and return its first notice and the problem of the bucket."""
+    command = [*CLI, "down", "--data", str(local.data), "-o", "json", *words]
+    process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    notice = await process.stderr.readline()
+    if interrupts:
+        process.send_signal(signal.SIGINT)
+    output, errors = await process.communicate()
+    assert process.returncode == 0, errors
+    await local.ended()
+    return notice.decode(), json.loads(output)["bucket_problem"]
+
+
+@pytest.fixture
+async def worlds(tmp_path: Path) -> AsyncIterator[Restored]:
+    port = free_port()
+    with serving(tmp_path, port):
+        worlds = Restored(tmp_path, port)
+        async with worlds.original, worlds.copy:
+            await worlds.original.up()
+            await register(worlds.original, "first")
+            assert await down(worlds.original) == ("", "")
+            await run_json("restore", *worlds.bucket, "--data", str(worlds.copy.data))
+            await worlds.copy.up()
+            yield worlds
+
+
+async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(worlds: Restored) -> None:
+    saved, height = await worlds.bucket_height(), await register(worlds.copy, "drill")
+    lacks = f"the bucket lacks the blocks after {saved}, up to {height}: "
+
+    notice, problem = await down(worlds.copy, interrupts=True)
+    assert "about to take over" in notice
+    assert problem.startswith(lacks)
+
+    await worlds.copy.up()
+    assert await down(worlds.copy, "--skip-takeover") == ("", problem)
+
+    await worlds.copy.up()
+    await worlds.copy.down()  # a second signal
+    assert lacks in " ".join((await worlds.copy.ended()).split())
+    assert await worlds.bucket_height() == saved
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+async def test_stop_takes_the_backup_back_from_an_idle_copy_and_uploads(worlds: Restored) -> None:
+    await asyncio.sleep(TAKEOVER_SECONDS)
+    await worlds.copy.when(lambda state: state.storage.bucket_complete, "the takeover")
+    assert await down(worlds.copy) == ("", "")
+
+    await worlds.original.up()
+    height = await register(worlds.original, "later")
+    notice, problem = await down(worlds.original)
+    assert ("about to take over" in notice, problem) == (True, "")
+    assert await worlds.bucket_height() == height

@@ -1,0 +1,65 @@
+"""A backup survives random sequences of stops, copies and restores."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.effort import few_of
+from tests.simulation.hash_seeds import outputs_by_hash_seed
+from tests.simulation.nodes.backups.bugs import BUGS, SIMULATOR
+from tests.simulation.nodes.backups.runner import Bug, simulate
+from tests.simulation.nodes.backups.steps import STEPS
+
+NEW_SEEDS = 12
+REACHED = (
+    "advice about the space",
+    "backfill in the bucket",
+    "backup taken back",
+    "backup taken over",
+    "copies separated",
+    "objection to a copy",
+    "objection to a return",
+    "pruning in the bucket",
+    "stop with a takeover",
+    "verification in the bucket",
+    *(f"step {name}" for name in STEPS),
+)
+
+
+def check_seed(seed: int) -> Counter[str]:
+    run = simulate(seed)
+    if run.violation is not None:
+        pytest.fail("\n".join([run.violation, *run.lines, SIMULATOR.repeat_command(seed)]), pytrace=False)
+    return run.reached
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("offset", range(NEW_SEEDS))
+def test_new_lives_violate_no_oracle(request: pytest.FixtureRequest, offset: int) -> None:
+    """CI passes its commit, so each commit runs seeds of its own, and the same commit repeats its seeds."""
+    check_seed(int((request.config.getoption("--rotate") or "0")[:8], 16) + offset)
+
+
+@pytest.mark.long
+def test_every_step_and_rare_state_is_reached() -> None:
+    reached: Counter[str] = Counter()
+    for seed in range(100):
+        reached += check_seed(seed)
+        if all(name in reached for name in REACHED):
+            return
+    pytest.fail(f"never reached: {[name for name in REACHED if name not in reached]}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", few_of(BUGS, 1, 1), ids=lambda bug: bug.slug)
+def test_planted_bug_is_detected(bug: Bug) -> None:
+    seeds, last = SIMULATOR.search(bug)
+    assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"
+
+
+@pytest.mark.long
+def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
+    code = "from tests.simulation.nodes.backups.runner import simulate; print(simulate(1).digest)"
+    assert len(outputs_by_hash_seed(code)) == 1
