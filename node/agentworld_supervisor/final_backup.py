@@ -22,8 +22,8 @@ def describe_takeover(folder: Path) -> str:
     """Return the note of a stopping world that is about to take over its backup."""
     return (
         f"{TAKING_OVER}: this world has blocks that its bucket lacks, and is about to take over the backup to upload"
-        " them. That takes up to three minutes. If this was only a drill, press Ctrl-C now, or run `agentworld down"
-        f" --skip-takeover --data {shlex.quote(str(folder))}`"
+        " them. That takes up to three minutes. To skip that, as after a drill, press Ctrl-C now, or run"
+        f" `agentworld down --skip-takeover --data {shlex.quote(str(folder))}`"
     )
 
 
@@ -48,7 +48,7 @@ def describe_missing(log_sizes: Mapping[Path, int], *, has_bucket: bool = False)
     """Return what the bucket lacks according to the lines that the nodes have logged after these sizes."""
     lines = [line for file, size in log_sizes.items() for line in last_lines(file, since=size, limit=_MAX_LOG_BYTES)]
     problem = find_missing(lines)
-    if problem is not None or not has_bucket:
+    if problem is not None or not (has_bucket and log_sizes):
         return problem or ""
     # The nodes of a hibernated world have stopped earlier. Those that were killed have no report since their start.
     logs = [last_lines(file, since=0, limit=_MAX_LOG_BYTES) for file in log_sizes]

@@ -25,7 +25,7 @@ async def down(
     world: RunningWorld = None,
     data: Data = None,
     skip_takeover: Annotated[
-        bool, typer.Option("--skip-takeover", help="After a drill: stop at once, and leave the backup unchanged.")
+        bool, typer.Option("--skip-takeover", help="After a drill: stop without taking over the backup.")
     ] = False,
 ) -> Answer:
     """Stop a world that runs on this machine.
@@ -39,23 +39,26 @@ async def down(
     """
     world_dir = world_dir_by_name(world, data, prefer_running=True) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
-    log_sizes = measure_logs(world_dir)
-    if not await _stop(world_dir, skip_takeover=skip_takeover):
+    log_sizes, takeover = measure_logs(world_dir), asyncio.Event()
+    if not await _stop(world_dir, takeover, skip_takeover=skip_takeover):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
     if bucket_problem := find_backup_problem(world_dir, log_sizes):
         message = f"{message}\n{describe_kept_data(bucket_problem)}"
+    elif takeover.is_set():
+        message = f"{message}\nthe bucket has all blocks"
     if needs_bucket := WorldDir(world_dir).restore_source() is not None:
         message = f"{message}\nkeep the bucket of the restore: the data directory does not have the whole history yet"
     result = {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}
     return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message))
 
 
-async def _stop(world_dir: Path, *, skip_takeover: bool) -> bool:
-    """Run ``stop_world``. Once a takeover has been announced, Ctrl-C skips it instead of ending this command."""
+async def _stop(world_dir: Path, takeover: asyncio.Event, *, skip_takeover: bool) -> bool:
+    """Run ``stop_world``. Once it announces a takeover, set ``takeover``, and let Ctrl-C skip the wait."""
     loop = asyncio.get_running_loop()
 
     def announce(note: str) -> None:
         loop.add_signal_handler(signal.SIGINT, stopping.cancel)
+        takeover.set()
         errors.print(note, markup=False)
 
     stopping = asyncio.create_task(stop_world(world_dir, skip_takeover=skip_takeover, on_takeover=announce))

@@ -10,7 +10,6 @@ so that an owner treats it as that of a new copy. Owners of release 0.5.0 object
 from __future__ import annotations
 
 import enum
-import math
 import re
 from collections.abc import Iterable
 
@@ -31,7 +30,8 @@ _SIGNAL = re.compile(r"signal_([0-9]{1,9})")
 class Record:
     """States that an instance claims the backup, that the owner has objected to it, or that it has become the owner.
 
-    ``term`` numbers the successive owners. ``height`` is that of the bucket's last block at the time.
+    ``term`` numbers the successive owners, and in a claim the successive claims. ``height`` is that of the bucket's
+    last block at the time.
     """
 
     kind: str
@@ -71,6 +71,15 @@ class Owners:
     def about(self, instance: Instance, kind: str) -> list[Record]:
         """Return the records of one kind about an instance, the oldest first."""
         return [record for record in self.select(kind, instance.party) if record.subject == instance.id]
+
+    def rank(self, instance_id: str, party: str) -> int:
+        """Return the term of an instance's first claim, or 0 for an original. Earlier instances have lower ranks."""
+        return min((item.term for item in self.select(CLAIM, party) if item.instance_id == instance_id), default=0)
+
+    def next_term(self, kind: str, party: str) -> int:
+        """Return the term for a new record."""
+        earlier = [*self.select(OWNER, party), *(self.select(CLAIM, party) if kind == CLAIM else ())]
+        return 1 + max((record.term for record in earlier), default=0)
 
     def claimed_height(self, instance: Instance) -> int | None:
         """Return the last block that an instance has inherited with its claims, or None if it has made no claim."""
@@ -113,8 +122,7 @@ def standing_of(owners: Owners, instance: Instance, *, was_owner: bool = False) 
 
     If a takeover and the objection to it cross, neither instance is the owner, because both may have seen only theirs.
     """
-    objections = owners.about(instance, OBJECTION)
-    if not all(_precedes_objector(owners, instance, objection) for objection in objections):
+    if _is_refused(owners, instance):
         return Standing.REFUSED
     if not owners.select(OWNER, instance.party):
         return Standing.OWNER if was_owner or not instance.is_restored else Standing.CANDIDATE
@@ -123,25 +131,21 @@ def standing_of(owners: Owners, instance: Instance, *, was_owner: bool = False) 
     return Standing.CANDIDATE if is_disputed or find_successor(owners, instance) else Standing.OWNER
 
 
-def _precedes_objector(owners: Owners, instance: Instance, objection: Record) -> bool:
-    """Return whether an instance had the backup before the one that has objected to it, and so is not its copy."""
-    records = owners.select(OWNER, instance.party)
-    objectors = [record.subject for record in records if record.term < objection.term]
-
-    def first_term(subject: str) -> float:
-        first = next((record for record in records if record.subject == subject), None)
-        if first is None:
-            return math.inf
-        # Only an original can repeat a claim without having a record as the owner.
-        return first.term if first.instance_id == subject else 0
-
-    own_term = first_term(instance.id) if instance.is_restored else 0
-    return bool(objectors) and own_term < first_term(objectors[-1])
+def _is_refused(owners: Owners, instance: Instance) -> bool:
+    """Return whether an instance has an objection from one that did not come after it, and so may be its original."""
+    records, own_rank = owners.select(OWNER, instance.party), owners.rank(instance.id, instance.party)
+    for objection in owners.about(instance, OBJECTION):
+        objector = next((record.subject for record in reversed(records) if record.term < objection.term), "")
+        if owners.rank(objector, instance.party) <= own_rank:
+            return True
+        if instance.is_restored and not own_rank and not owners.about(instance, OWNER):
+            return True  # a party that has met its original has objected to itself, before any claim
+    return False
 
 
 def is_former_owner(owners: Owners, instance: Instance) -> bool:
-    """Return whether a candidate has had the backup before. An original of a release before 0.5.0 has no record."""
-    return bool(owners.about(instance, OWNER) if instance.is_restored else owners.select(OWNER, instance.party))
+    """Return whether a candidate has had the backup before, or has been overtaken by a later one while it waited."""
+    return bool(owners.about(instance, OWNER)) or find_successor(owners, instance) is not None
 
 
 def next_claim_id(owners: Owners, instance: Instance) -> str:
@@ -157,8 +161,12 @@ def find_successor(owners: Owners, instance: Instance) -> Record | None:
     records = owners.select(OWNER, instance.party)
     if own := owners.about(instance, OWNER):
         return next((item for item in records if item.term >= own[-1].term and item.subject != instance.id), None)
+    if _is_refused(owners, instance):
+        return None
+    if own_rank := owners.rank(instance.id, instance.party):
+        return next((item for item in records if owners.rank(item.subject, instance.party) > own_rank), None)
     # An original that last ran with a release before 0.5.0 has no record. The first owner is then one that has claimed.
-    if records and not instance.is_restored and records[0].instance_id in owners.instance_ids(CLAIM, instance.party):
+    if records and not instance.is_restored and owners.rank(records[0].subject, instance.party):
         return records[0]
     return None
 

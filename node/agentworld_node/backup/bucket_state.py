@@ -45,6 +45,8 @@ class BucketState:
     has_pruned_blocks: bool = False
     lacks_old_blocks: bool = False
     """Whether a pruner has found that the blocks before the ledger's first one are absent, as in a new bucket."""
+    has_damaged_page: bool = False
+    """Whether the next page that the ledger lacks is damaged, so that it must come from a peer or a replica."""
     pruning_problem: str = ""
     backfill_damage: str = ""
 

@@ -5,7 +5,7 @@ It also writes only shortly after it has looked for claims, so an owner that was
 ends. All storage nodes of an instance do this independently, and agree through the records in the bucket.
 
 An instance that has lost the backup is a candidate again. It claims only while it has the bucket's last block. An
-objection ends the claims of a copy for good, but only delays the next claim of the instance that it has replaced.
+objection ends the claims of a copy for good, but only delays the next claim of an instance that came before it.
 """
 
 from __future__ import annotations
@@ -108,6 +108,8 @@ class _View:
     has_foreign_blocks: bool = False
     bucket_height: int = 0
     """The last height in the bucket, when a candidate has last read it."""
+    shared_height: int | None = None
+    """The last block that a candidate has found both in the bucket and in its ledger."""
     objections: int = 0
     """The number of this node's claims as a former owner that have been objected to since it started."""
     next_claim_at: float = -math.inf
@@ -208,14 +210,15 @@ class BucketOwnership:
 
     @property
     def saved_height(self) -> int | None:
-        """The height up to which the bucket has a candidate's blocks, or None if that is unknown."""
-        view = self._view
-        return view.bucket_height if view.standing is Standing.CANDIDATE and not view.has_foreign_blocks else None
+        """The height up to which the bucket is known to have the blocks of a node that is not the owner, or None."""
+        return self._view.shared_height
 
     @property
     def needs_takeover(self) -> bool:
         """Whether this node has blocks that the bucket lacks, and can upload them once it has taken over."""
-        return self.saved_height is not None and self._ledger.height > self.saved_height and not self.has_met_original()
+        view = self._view
+        may_take_over = view.standing is Standing.CANDIDATE and not (view.has_foreign_blocks or self.has_met_original())
+        return may_take_over and self._ledger.height > view.bucket_height
 
     def note_upload_by_peer(self) -> None:
         """Skip a poll, because the node that has just uploaded polls too, unless it may belong to another party."""
@@ -271,6 +274,18 @@ class BucketOwnership:
             await asyncio.sleep(TICK_SECONDS)
             await self.look_if_due()
 
+    async def finish(self, spec: ObjectStoreSpec) -> None:
+        """Take a last look for a node that is stopping. It starts no claim and no takeover.
+
+        An owner objects to the claims since its last poll, or a drill that is stopped right after it would take over.
+        Any other node finds out which of its blocks the bucket has.
+        """
+        view = self._view
+        if view.instance.id and view.standing is not None:
+            async with self._lock:
+                with self.connect(spec) as store:
+                    await (self._look if view.standing is Standing.OWNER else self._compare_blocks)(store, view)
+
     async def look_if_due(self, *, compares: bool = False) -> None:
         """Look at the records if it is time. An error of the bucket is recorded in ``problem``, and retried later.
 
@@ -314,7 +329,7 @@ class BucketOwnership:
         if view.standing is Standing.REFUSED:
             view.next_look_at = math.inf
         else:
-            is_waiting = view.standing is Standing.CANDIDATE and view.has_signaled and not view.has_foreign_blocks
+            is_waiting = view.has_signaled and (view.waited_seconds < TAKEOVER_SECONDS or not view.has_foreign_blocks)
             view.next_look_at = started_at + (CANDIDATE_POLL_SECONDS if is_waiting else POLL_SECONDS)
 
     async def _list(self, store: ObjectStore, view: _View) -> None:
@@ -326,6 +341,8 @@ class BucketOwnership:
             claimed = None if stored else owners.claimed_height(instance)
             view.inherited_height = await self._inheritable_height(store) if claimed is None else claimed
             view.bucket_height = view.inherited_height
+            source = BucketSource(store, self._ledger.genesis_hash)
+            view.has_foreign_blocks = await self._differs(source, min(view.bucket_height, self._ledger.height))
         if view.has_signaled and next_claim_id(owners, instance) != next_claim_id(view.owners, instance):
             view.has_signaled = False
             if standing is Standing.CANDIDATE:
@@ -383,9 +400,13 @@ class BucketOwnership:
         """Record whether the bucket has blocks of another instance, and return whether this node has its last block."""
         source = BucketSource(store, self._ledger.genesis_hash)
         height, own_height = await source.last_height(), self._ledger.height
-        is_ahead = height > max(own_height, self.last_readable_height or 0)
-        view.has_foreign_blocks = is_ahead or await self._differs(source, min(height, own_height))
-        view.bucket_height = height
+        readable = self.last_readable_height or 0
+        differs = await self._differs(source, min(height, own_height))
+        view.has_foreign_blocks, view.bucket_height = differs or height > max(own_height, readable), height
+        if not differs:
+            view.shared_height = min(height, own_height)
+        elif view.has_lost_backup and readable <= own_height and not await self._differs(source, readable):
+            view.shared_height = readable
         return height <= own_height and not view.has_foreign_blocks
 
     async def _differs(self, source: BucketSource, height: int) -> bool:
@@ -414,7 +435,7 @@ class BucketOwnership:
             kind=kind,
             party=party,
             instance_id=instance_id,
-            term=1 + max((item.term for item in view.owners.select(OWNER, party)), default=0),
+            term=view.owners.next_term(kind, party),
             height=height,
             time_ms=unix_ms(),
         )

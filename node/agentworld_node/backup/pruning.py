@@ -96,17 +96,21 @@ class Pruner:
         """Return the lowest height that a storage node must have on disk, and so must fetch if it is missing.
 
         This is 1 if pruning is disabled. Otherwise it is the first block that pruning would keep, unless older blocks
-        are neither pruned nor in the bucket.
+        are neither pruned nor intact in the bucket.
         """
         if not self.is_enabled:
             return 1
         if not (self.pruned.height or self._has_checked):
             # A new node does not backfill until it has read from the bucket how much of the history is there.
             return self.ledger.first_height
-        if self.bucket.state.lacks_old_blocks:
+        state = self.bucket.state
+        if state.lacks_old_blocks or state.has_damaged_page:
             return self.pruned.height + 1
+        return max(self.pruned.height + 1, self._first_retained())
+
+    def _first_retained(self) -> int:
         retained = self.ledger.retention.snapshots * self.ledger.genesis.parameters.snapshot_interval
-        return max(self.pruned.height + 1, first_on_page(max(1, self.ledger.height - retained)))
+        return first_on_page(max(1, self.ledger.height - retained))
 
     async def run(self) -> None:
         """Prune old blocks and spot-check the pruned ones until canceled. A bucket error suspends only the pruning."""
@@ -302,14 +306,19 @@ class Pruner:
         """Verify the next missing page in the bucket, and count it as pruned. Return False if none is due."""
         first = first_on_page(self.pruned.height + 1)
         last = first + PAGE_ROWS - 1
-        is_due = self._is_missing_history() and last < min(self.lowest_needed(), self.bucket.uploaded_height)
+        is_due = self._is_missing_history() and last < min(self._first_retained(), self.bucket.uploaded_height)
+        state.has_damaged_page &= is_due
         if not is_due or state.lacks_old_blocks or self.bucket.problem:
             return False
         started_at = time.monotonic()
         source, heights = BucketSource(store, self.ledger.genesis_hash), dict[str, int]()
-        parent_hash = await source.block_id(first - 1) if first > 1 else None
+        parent_hash = block_hash_of((await self.pruned.check(source, first - 1)).block) if first > 1 else None
         for height in range(first, last + 1):
-            bundle = await self.pruned.check(source, height)
+            try:
+                bundle = await self.pruned.check(source, height)
+            except BucketUnavailable:
+                state.has_damaged_page = True
+                raise
             block_hash = block_hash_of(bundle.block)
             is_linked = parent_hash in (None, bundle.block.prev_block_hash)
             if not is_linked or self.ledger.block_hash(height) not in (None, block_hash):
@@ -322,6 +331,7 @@ class Pruner:
             await index.add_page(page, heights)
         else:
             await VerifiedPages(ledger=self.ledger, store=store).mark(first)
+        state.has_damaged_page = False
         if self.bucket.state is not state:
             return False
         await self.ledger.retention.mark_archived(min(last, self.ledger.first_height - 1))

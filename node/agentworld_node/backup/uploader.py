@@ -52,7 +52,7 @@ MAX_LAG_SECONDS = 30.0
 # The status names at most this many other worlds in the bucket.
 MAX_OTHER_WORLDS = 8
 UPLOAD_ATTEMPTS = 6
-"""The attempts of a stopping node after its takeover."""
+"""The attempts of a stopping node after its takeover. They do not count while the backfill makes progress."""
 _NO_TAKEOVER = (
     "this world has not taken over the backup. To upload its blocks, start it again, and let `agentworld down` wait"
 )
@@ -273,19 +273,25 @@ class BucketUploader(BucketReader):
     async def take_over(self) -> None:
         """Wait for the takeover of the backup when the node shuts down, and then upload. Call ``finish`` afterwards."""
         await self.ownership.wait_for_takeover()
-        for _ in range(UPLOAD_ATTEMPTS):
-            spec, state = self.spec(), self.state
-            if spec is None or not self.ownership.is_owner:
-                return
+        attempts = 0
+        while attempts < UPLOAD_ATTEMPTS and (spec := self.spec()) is not None and self.ownership.is_owner:
+            first_height = self.ledger.first_height
             try:
-                await self._upload_remaining(spec, state)
+                await self._upload_remaining(spec, self.state)
             except AgentWorldError as error:
                 log.warning("failed to upload the last blocks: %s", error)
             if self.height >= self.ledger.height:
                 return
             await asyncio.sleep(MAX_POLL_SECONDS)  # the bucket may recover, or the backfill may end
+            attempts += self.ledger.first_height == first_height
 
-    async def finish(self, *, seconds: float) -> None:
+    @property
+    def needs_old_blocks(self) -> bool:
+        """Whether the bucket is known to end before this node's first block, so that the backfill must come first."""
+        saved = self.height if self.ownership.is_owner else self.ownership.saved_height
+        return saved is not None and self.ledger.first_height > max(1, saved)
+
+    async def finish(self, *, seconds: float, backfill_problem: str = "") -> None:
         """Upload the remaining blocks when the node shuts down, within a timeout of ``seconds``.
 
         A bucket error or timeout is not raised. The result is logged, in the form that ``stop_report`` reads.
@@ -297,13 +303,19 @@ class BucketUploader(BucketReader):
         try:
             async with asyncio.timeout(seconds):
                 if newest:
-                    await self._upload_remaining(spec, self.state)
+                    with contextlib.suppress(NotOwner):  # ``ownership`` has the reason
+                        await self._upload_remaining(spec, self.state)
+                await self.ownership.finish(spec)
         except (AgentWorldError, TimeoutError) as error:
             failure = str(error) or f"the upload timed out after {seconds:g} s"
         if self.damage:
             log.warning("%s", self.damage)
         saved = self.height if self.ownership.is_owner else self.ownership.saved_height
-        reason = (self.ownership.problem or _NO_TAKEOVER) if self.ownership.blocker else failure or self.lag_reason
+        reason = failure or self.lag_reason
+        if self.ownership.blocker:
+            reason = self.ownership.problem or failure or _NO_TAKEOVER
+        if backfill_problem and self.needs_old_blocks:
+            reason = f"the nodes must first fetch the older blocks: {backfill_problem}"
         report = describe_stop(newest, saved=saved, reason=reason)
         log.log(logging.INFO if (saved or 0) >= newest else logging.WARNING, "%s", report)
 

@@ -51,8 +51,12 @@ def never_object(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ownership, "open_claims", lambda *_: [])
 
 
+def stop_without_a_look(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(BucketOwnership, "finish", AsyncMock())
+
+
 def ignore_objections(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(owners, "_precedes_objector", lambda *_: True)
+    patch.setattr(owners, "_is_refused", lambda *_: False)
     patch.setattr(owners, "is_former_owner", lambda known, instance: bool(known.about(instance, owners.OBJECTION)))
 
 
@@ -71,6 +75,7 @@ BUGS = (
     Bug("fills its disk with old blocks", ("RUNS",), leave_no_headroom, ("restore-from-snapshot",)),
     Bug("asks its new prefix first", ("REQUESTS",), ask_own_bucket_first, ("restore-to-height",)),
     Bug("never objects to a copy", ("LIVING",), never_object, ("copy", "wait")),
+    Bug("stops without a last look", ("LIVING", "SAVED"), stop_without_a_look, ("copy", "stop")),
     Bug("claims again after an objection", ("DRILL",), ignore_objections, ("copy", "wait")),
     Bug("counts its own blocks as saved", ("CLAIMED", "SAVED"), count_own_blocks_as_saved, ()),
     Bug("advises pruning while it prunes", ("ADVICE",), always_advise_pruning, ("prune", "fill-disk")),

@@ -59,8 +59,7 @@ class Life:
         self._sites, self._prefixes, self._agents = (itertools.count(1) for _ in range(3))
         self._digest = hashlib.sha256()
         self._failed = asyncio.Event()
-        self.original_id = f"{0:032x}"
-        self.sites = [Site(self, "s0", Instance(id=self.original_id), self.new_prefix())]
+        self.sites = [Site(self, "s0", Instance(id=f"{0:032x}"), self.new_prefix())]
 
     def rng(self, purpose: str) -> random.Random:
         return random.Random(f"{self.seed}/{purpose}")
@@ -143,7 +142,10 @@ class Life:
         must_save &= has_history or self.oracles.holder(site.prefix) is not site
         must_save = must_save and not await self.oracles.has_foreign_blocks(site)
         self.note(site.name, "stops", "" if skip_after == math.inf else f"and skips a takeover after {skip_after} s")
+        claims = self.oracles.open_claims(site) if is_quiet else set()
         report = await site.stop(skip_after=skip_after)
+        if claims & self.oracles.open_claims(site):
+            self.fail("LIVING", f"{site} has stopped without objecting to a copy that started beside it")
         self.note(site.name, "has ended", report or "")
         await self.oracles.check_stop(site, report, must_save=must_save)
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from agentworld_client.bucket import layout
-from agentworld_client.bucket.owners import OBJECTION, OWNER, parse_owners
+from agentworld_client.bucket.owners import CLAIM, OBJECTION, OWNER, parse_owners
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
@@ -53,7 +53,7 @@ class Oracles:
         self._owners: dict[str, list[Site]] = {}
         """By prefix: the sites that have written a record as its owner, in order."""
         self._refused: set[tuple[str, str]] = set()
-        """The prefix and the instance of each objection by an owner to a site that did not precede it."""
+        """The prefix and the instance of each objection by an owner to a site that did not claim before it."""
         self._restored: dict[str, tuple[int, dict[int, str]]] = {}
         self._uploads = 0
         self._false_claims: set[Host] = set()
@@ -95,8 +95,9 @@ class Oracles:
         if record is not None:
             life.note(site.name, "writes", f"{prefix}: {record.kind} of {record.subject[-4:]}{record.instance_id[32:]}")
         if record is not None and record.kind == OBJECTION:
-            order = [owner.instance.id for owner in owners]
-            if record.subject not in order[: order.index(site.instance.id)] and record.subject != life.original_id:
+            claims = parse_owners(life.bucket.under(prefix)).select(CLAIM, "")
+            ranks = {claim.instance_id: claim.term for claim in reversed(claims)}
+            if ranks.get(site.instance.id, 0) <= ranks.get(record.subject, 0):
                 self._refused.add((prefix, record.subject))
             life.reach("objection to a copy" if (prefix, record.subject) in self._refused else "objection to a return")
         elif record is not None and record.kind == OWNER:
@@ -149,6 +150,13 @@ class Oracles:
             fail("SAVED", f"{site} has acknowledged block {site.acknowledged}, the bucket ends at {saved}: {report}")
         elif claimed > saved:
             fail("SAVED", f"the bucket has the blocks of {site} up to {saved}, but {report}")
+
+    def open_claims(self, site: Site) -> set[str]:
+        """Return the claims of other sites that the owner of a prefix has not answered."""
+        owners = parse_owners(self._life.bucket.under(site.prefix))
+        answered = owners.instance_ids(OBJECTION, "") | owners.instance_ids(OWNER, "")
+        signaled = {other.instance.id for other in self._life.sites if other.has_signaled and other is not site}
+        return (owners.instance_ids(CLAIM, "") & signaled) - answered if self.holder(site.prefix) is site else set()
 
     async def check_statuses(self, site: Site) -> None:
         """Check the claims of the running nodes. A node may take a few seconds to notice a takeover."""

@@ -152,6 +152,10 @@ class Site:
     def is_awake(self) -> bool:
         return bool(self.hosts) and not self.hosts[0].is_paused
 
+    @property
+    def has_signaled(self) -> bool:
+        return any(host.node.bucket.ownership._view.has_signaled for host in self.hosts)
+
     def data(self, name: str) -> Path:
         """Return a node's data directory. It moves at each start, because a killed node still holds its locks."""
         return self.folder / f"{name}-{self._run}"

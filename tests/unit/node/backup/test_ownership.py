@@ -22,6 +22,7 @@ from agentworld_core.manifests.world_spec import StorageSpec
 from agentworld_core.planning.node_config import Instance, NodeSettings, SealedKeys
 from agentworld_node.backup import ownership
 from agentworld_node.backup.ownership import NotOwner
+from agentworld_node.backup.stop_report import find_missing
 from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.sync import bucket_fallback
 from tests.unit.node.backup.test_uploader import SPEC, layout, store, write_key  # noqa: F401 - fixtures
@@ -160,6 +161,33 @@ async def test_original_takes_the_backup_back_from_an_idle_copy(drill: Drill, *,
     copy.restart()
     await drill.run(100, copy, original)
     await drill.run(900, copy)
+    assert copy.ownership.standing is Standing.REFUSED
+
+
+async def test_later_copy_does_not_refuse_a_recovery_that_was_stopped_while_it_waited(drill: Drill) -> None:
+    await drill.original()
+    recovered, copy = drill.site(COPY), drill.site(OTHER_COPY)
+    await drill.run(20, recovered)
+    await drill.run(220, copy)
+    assert await copy.may_write()
+    recovered.restart()
+    await drill.run(200, recovered)
+    assert await recovered.may_write()
+
+
+async def test_drill_that_starts_while_a_recovery_waits_is_refused_for_good(drill: Drill) -> None:
+    await drill.original()
+    recovered, copy = drill.site(COPY), drill.site(OTHER_COPY)
+    await drill.run(60, recovered)
+    await drill.run(200, recovered, copy)
+    assert copy.ownership.standing is Standing.REFUSED
+
+
+async def test_stopping_owner_objects_to_the_claims_since_its_last_poll(drill: Drill) -> None:
+    original, copy = await drill.original(), drill.site(COPY)
+    await drill.run(20, copy)
+    await original.ownership.finish(SPEC)
+    await drill.run(300, copy)
     assert copy.ownership.standing is Standing.REFUSED
 
 
@@ -384,7 +412,7 @@ async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
 @pytest.mark.slow
 @pytest.mark.usefixtures("store")
 async def test_copy_leaves_the_backup_to_an_earlier_release_that_has_uploaded_other_blocks(
-    alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
@@ -395,7 +423,10 @@ async def test_copy_leaves_the_backup_to_an_earlier_release_that_has_uploaded_ot
     await grow(alone, "v0", 3)
     await original.stop()
 
+    caplog.clear()
     monkeypatch.setattr(ownership, "TAKEOVER_SECONDS", 0)
     copy = await start_as(alone, COPY, tmp_path / "copy")
     await alone.commit("v0", registrations(1, prefix="more")[1])
     assert "has left other blocks" in copy.node.bucket.lag_reason
+    await copy.stop()
+    assert find_missing(caplog.messages).startswith("the bucket lacks any blocks"), "it has only the same heights"
