@@ -455,6 +455,38 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of_a_damaged_bucket(
+    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
+) -> None:
+    monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
+    monkeypatch.setattr("agentworld_node.consensus.validator.ANNOUNCE_SECONDS", 0.05)
+    await unpruned.grow(13)
+    await unpruned.uploaded()
+    await eventually(lambda: any(name.endswith("snapshots/000000000012") for name in unpruned.objects()))
+    replica, first_object = obstore.store.S3Store(prefix="other"), unpruned.object_of(2)
+    await unpruned.validator.stop()
+    for name, data in unpruned.objects().items():
+        await replica.put_async(name, data)
+    if is_damaged:
+        await unpruned.store.delete_async(first_object)
+    shutil.rmtree(unpruned.world.material.node_folder("v0") / "data")
+    fetched, extend = list[int](), HistoryFetcher._backfill_batch
+
+    async def record(history: HistoryFetcher, lowest: int) -> None:
+        fetched.append(lowest)
+        await extend(history, lowest)
+
+    monkeypatch.setattr(HistoryFetcher, "_backfill_batch", record)
+    unpruned.configure(reached=13, restored={"from": as_manifest(OTHER_SPEC), "height": 13})
+    running = await unpruned.start("v0")
+    await eventually(lambda: running.node.pruned.height == 8 and not running.node.pruner.unavailable_blocks)
+    assert min(fetched) == (1 if is_damaged else 9)
+    await unpruned.assert_serves_history(running)
+    await unpruned.assert_serves_by_hash(running, 3)
+
+
+@pytest.mark.slow
 async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
     await unpruned.start("g0", roles=("storage",))
     await unpruned.world.height(10)
