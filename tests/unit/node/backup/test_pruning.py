@@ -463,7 +463,8 @@ async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of
     monkeypatch.setattr("agentworld_node.consensus.validator.ANNOUNCE_SECONDS", 0.05)
     await unpruned.grow(13)
     await unpruned.uploaded()
-    await eventually(lambda: any(name.endswith("snapshots/000000000012") for name in unpruned.objects()))
+    entry = layout.snapshot_entry_name(unpruned.validator.node.ledger.genesis_hash, 12)
+    await eventually(lambda: entry in unpruned.objects(), what="the snapshot")
     replica, first_object = obstore.store.S3Store(prefix="other"), unpruned.object_of(2)
     await unpruned.validator.stop()
     for name, data in unpruned.objects().items():
