@@ -161,7 +161,7 @@ class Oracles:
     async def check_statuses(self, site: Site) -> None:
         """Check the claims of the running nodes. A node may take a few seconds to notice a takeover."""
         for host in site.hosts:
-            if host.is_paused or host.node.bucket.spec().prefix != site.prefix or not host.alive:
+            if not (site.is_awake and host.alive) or host.node.bucket.spec().prefix != site.prefix:
                 continue
             status, prefix = host.status(), site.prefix
             if (

@@ -150,7 +150,7 @@ class Site:
 
     @property
     def is_awake(self) -> bool:
-        return bool(self.hosts) and not self.hosts[0].is_paused
+        return bool(self.hosts) and not any(host.is_paused or host.node.stopping.is_set() for host in self.hosts)
 
     @property
     def has_signaled(self) -> bool:
