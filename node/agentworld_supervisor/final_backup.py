@@ -39,7 +39,7 @@ def measure_logs(folder: Path) -> dict[Path, int]:
 
 def find_backup_problem(folder: Path, log_sizes: Mapping[Path, int]) -> str:
     """Return what the bucket of a stopped world lacks, or an empty string if it lacks nothing or there is none."""
-    storage = read_json_object(folder / SETTINGS_FILE).get("storage")
+    storage: object = read_json_object(folder / SETTINGS_FILE).get("storage")
     logs = dict.fromkeys(measure_logs(folder), 0) | {**log_sizes}
     return describe_missing(logs, has_bucket=isinstance(storage, dict) and "objectStore" in storage)
 
