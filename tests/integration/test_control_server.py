@@ -32,7 +32,7 @@ class FakeSupervisor:
         self.applied.append(([str(item) for item in given], dry_run))
         return ApplyResult(tuple(Outcome(*item.identity, "created") for item in given), ("look out",))
 
-    def stop(self) -> None:
+    def stop(self, *, skip_takeover: bool = False) -> None:
         self.stopped = True
 
 
