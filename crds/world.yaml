@@ -5137,6 +5137,8 @@ spec:
                       bucket, if new blocks do not reach it, or if the world could not be restored from it.
                     type: string
                   bucketTime:
+                    description: Time at which the bucket was last known to hold all blocks. In a world that produces no blocks,
+                      it is updated once an hour.
                     type: string
                     format: date-time
                   bucketLocation:

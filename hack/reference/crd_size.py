@@ -51,6 +51,7 @@ STATUS_IN_GUIDES = {
         "bucketComplete",
         "bucketHeight",
         "bucketProblem",
+        "bucketTime",
         "bucketNeededBlocks",
         "bucketNeededFor",
     ),

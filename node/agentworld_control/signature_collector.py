@@ -132,7 +132,7 @@ class SignatureCollector:
         return []
 
     async def keep(
-        self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation], _outdated: Collection[str]
+        self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation], _outdated: Collection[str] = ()
     ) -> None:
         """Store these drafts where key holders can sign them, and delete all other stored drafts."""
         await self._backend.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
@@ -212,7 +212,7 @@ class PartySignatureCollector(SignatureCollector):
         return self._cosigner_with(revoked).approved_changes([*self._external_drafts, *self._stored_drafts])
 
     async def keep(
-        self, waiting: Sequence[Draft], statements: Mapping[str, Revocation], outdated: Collection[str]
+        self, waiting: Sequence[Draft], statements: Mapping[str, Revocation], outdated: Collection[str] = ()
     ) -> None:
         """Store the drafts that are ``waiting`` for signatures, and gossip the ones that this party has signed.
 

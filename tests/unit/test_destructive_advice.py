@@ -132,6 +132,10 @@ HARMLESS = (
     "update or delete this AgentKey",
     "delete some objects",  # a player chooses which of its own objects it no longer needs
     "delete data that is no longer needed",
+    "rm {draft.file_name}",  # an outdated draft has no effect, and the changes that are still wanted get a new one
+    "rm {shlex.quote(str(self.folder / UNSIGNED_DIR",  # likewise
+    "patch configmap {config_map} --type merge",  # likewise
+    "If another MembershipKey has replaced it, delete it",  # no membership directory lists that key any more
     "--force-reinstall",
     "get, patch",  # the verbs of a Role
     "HTTP connections reset",  # the help of a metric

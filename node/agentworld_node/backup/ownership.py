@@ -71,6 +71,7 @@ _RECLAIMING = (
     "{blocks} no backup yet, because a copy has taken over the backup. The copy has added no block, so this world takes"
     " the backup back after three minutes, unless the copy is still running"
 )
+_COMPARING = "another instance owns the backup, and this world is comparing its blocks with those in the bucket"
 _OBJECTED = (
     "a running copy has taken over the backup, so this world has no backup; stop the copy before it commits a block."
     " This world takes the backup back at its next attempt, or three minutes after a restart"
@@ -206,7 +207,8 @@ class BucketOwnership:
         if self.standing in (None, Standing.OWNER):
             return ""
         blocks = f"the blocks after {view.bucket_height} have" if view.bucket_height else "this world has"
-        return self.problem or (_RECLAIMING if view.has_lost_backup else _WAITING).format(blocks=blocks)
+        reclaiming = _RECLAIMING if view.has_signaled else _COMPARING
+        return self.problem or (reclaiming if view.has_lost_backup else _WAITING).format(blocks=blocks)
 
     @property
     def saved_height(self) -> int | None:

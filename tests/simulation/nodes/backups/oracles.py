@@ -69,8 +69,9 @@ class Oracles:
 
     def note_copy(self, source: str, target: str) -> None:
         """Record that the objects of a prefix have been copied, possibly without the later records."""
-        ids = {record.subject for record in parse_owners(self._life.bucket.under(target)).select(OWNER, "")}
-        self._owners[target] = [site for site in self._owners.get(source, []) if site.instance.id in ids]
+        sites = {site.instance.id: site for site in self._owners.get(source, [])}
+        records = parse_owners(self._life.bucket.under(target)).select(OWNER, "")
+        self._owners[target] = [sites[record.subject] for record in records]
         self._refused |= {(target, instance_id) for prefix, instance_id in self._refused if prefix == source}
 
     def _note_failure(self) -> None:
