@@ -944,6 +944,11 @@ class _MembershipReconciler:
         """
         unchanged_result = result
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
+        stored = self._backend.signed().directory
+        # A directory keeps a member's only key although it is revoked. If the plan has not changed, a new directory
+        # would differ only in its time, and would discard the signatures of offline keys in every reconcile.
+        if result.pending is None and stored is not None and collector.binds and _is_planned(stored, current, changes):
+            unchanged_result = result = replace(result, pending=collector.signed_since(stored, result.statements))
         if changes is not None and result.pending is None and not announced and result.refused_directory is None:
             try:
                 proposed = collector.directory(
@@ -1028,6 +1033,15 @@ class _MembershipReconciler:
             }
             await self._backend.write_key_folder(node, retained, signing_key_id)
         return signing_key_ids
+
+
+def _is_planned(stored: Directory, current: Directory, changes: DirectoryChanges | None) -> bool:
+    """Return whether a stored directory is the one that these changes lead to."""
+    try:
+        planned = changes and build_next_directory(current, changes, now_ms=stored.issued_at_ms)
+    except AgentWorldError:  # the attempt to sign a new directory reports that
+        return False
+    return planned is not None and directory_hash(planned) == directory_hash(stored)
 
 
 def _with_unsigned(result: MembershipResult, drafts: Iterable[Draft]) -> MembershipResult:

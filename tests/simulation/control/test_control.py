@@ -69,6 +69,12 @@ def test_new_sequences_of_edits_violate_no_oracle(request: pytest.FixtureRequest
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", [3875658659, 369, 404])
+def test_a_directory_that_cannot_become_active_yet_is_not_signed_again_and_again(seed: int) -> None:
+    check_seed(seed)
+
+
+@pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
     for seed in range(100):

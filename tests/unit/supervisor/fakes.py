@@ -16,7 +16,13 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import AgentWorldError, NotAvailable, StateMismatch
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.directory import check_next_directory, directory_hash, find_member, quorum_weight
+from agentworld_core.membership.directory import (
+    FORKED,
+    check_next_directory,
+    directory_hash,
+    find_member,
+    quorum_weight,
+)
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.node_config import NodeConfig
@@ -118,7 +124,7 @@ class Chain:
             raise StateMismatch("is already in the ledger", field="epoch", value=proposed.epoch)
         check_next_directory(latest, proposed)
         if self.waiting is not None and directory_hash(self.waiting) != directory_hash(proposed):
-            raise StateMismatch("another directory of this epoch waits for a block", field="epoch")
+            raise StateMismatch("another directory of this epoch waits for a block", field="epoch", reason=FORKED)
         self.waiting = proposed
 
 
