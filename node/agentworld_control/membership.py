@@ -1037,11 +1037,13 @@ class _MembershipReconciler:
 
 def _is_planned(stored: Directory, current: Directory, changes: DirectoryChanges | None) -> bool:
     """Return whether a stored directory is the one that these changes lead to."""
+    if changes is None:
+        return False
     try:
-        planned = changes and build_next_directory(current, changes, now_ms=stored.issued_at_ms)
+        planned = build_next_directory(current, changes, now_ms=stored.issued_at_ms)
     except AgentWorldError:  # the attempt to sign a new directory reports that
         return False
-    return planned is not None and directory_hash(planned) == directory_hash(stored)
+    return directory_hash(planned) == directory_hash(stored)
 
 
 def _with_unsigned(result: MembershipResult, drafts: Iterable[Draft]) -> MembershipResult:
