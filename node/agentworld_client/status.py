@@ -597,9 +597,14 @@ class NodeStatus:
                 value = value or None
             part = document.setdefault(group, {}) if group else document
             part[name] = list(value) if isinstance(value, tuple) else value
-        if not self.settings_revision:
-            # Programs compare whole documents, so a status without a revision keeps the keys of earlier releases.
-            del document["settings_revision"]
+        # Programs compare whole documents, so the keys that earlier releases lack appear only with a value.
+        for part, name in (
+            (document, "settings_revision"),
+            (document["sync"], "kind"),
+            (document["storage"], "bucket_needs_takeover"),
+        ):
+            if not part[name]:
+                del part[name]
         return document
 
     @classmethod

@@ -104,7 +104,7 @@ class Pruner:
             # A new node does not backfill until it has read from the bucket how much of the history is there.
             return self.ledger.first_height
         state = self.bucket.state
-        if state.lacks_old_blocks or state.has_damaged_page:
+        if state.lacks_old_blocks or state.has_damaged_page or state.has_loss:
             return self.pruned.height + 1
         return max(self.pruned.height + 1, self._first_retained())
 
