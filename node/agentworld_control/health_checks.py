@@ -361,6 +361,9 @@ def check_reachability(observed: ObservedWorld) -> Iterator[Condition]:
     These conditions would otherwise be True merely because no validator reports a fault.
     """
     if any(node.name in observed.statuses for node in observed.validators) and observed.directory is not None:
+        if observed.topology.world.spec.hibernated and observed.membership.statements:
+            # Nodes that are being stopped are not awaited, so all of them may lack a revocation.
+            yield dataclasses.replace(_hibernated(reasons.REVOCATIONS_CONVERGED), status=reasons.UNKNOWN)
         return
     for kind in (reasons.REVOCATIONS_CONVERGED, reasons.ALERTS_DELIVERED, reasons.FAULT_TOLERANT):
         if observed.topology.world.spec.hibernated:

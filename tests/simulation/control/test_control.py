@@ -75,6 +75,11 @@ def test_a_directory_that_cannot_become_active_yet_is_not_signed_again_and_again
 
 
 @pytest.mark.long
+def test_a_revocation_that_meets_a_hibernation_is_not_reported_as_converged() -> None:
+    check_seed(2782255709)
+
+
+@pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
     for seed in range(100):
