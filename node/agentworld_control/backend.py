@@ -34,11 +34,13 @@ class SignedDocuments:
 
     When they are stored, the most important revocations come first, and a backend with little room may leave out the
     last ones. ``expired`` names the revocations that are in the ledger and too old to be stored any longer.
+    ``active`` is the directory that the validators use now. A backend may record it, but does not return it.
     """
 
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
     directory: Directory | None = None
     expired: Collection[str] = field(default=(), compare=False)
+    active: Directory | None = field(default=None, compare=False)
 
 
 def order_revocations(

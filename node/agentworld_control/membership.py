@@ -682,7 +682,7 @@ class _MembershipReconciler:
 
     async def _store(self, current: Directory, signed: SignedDocuments) -> None:
         ordered = order_revocations(signed.revocations.values(), current, self._history.omitted)
-        await self._backend.store(replace(signed, revocations=ordered))
+        await self._backend.store(replace(signed, revocations=ordered, active=current))
 
     def _verify_stored_revocations(
         self, current: Directory, stored: Mapping[str, Revocation], already_verified: Mapping[str, Revocation]

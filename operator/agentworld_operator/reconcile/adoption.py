@@ -15,6 +15,7 @@ installation. Its objects are not deleted instead, because its nodes may have si
 
 from __future__ import annotations
 
+import base64
 import logging
 from collections import Counter
 from collections.abc import Iterable
@@ -302,12 +303,15 @@ def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World)
 
 
 def _newest_directory(objects: list[Object], world: World) -> Directory | None:
-    """Return the membership directory that governance signed last, or None if it is missing or damaged."""
+    """Return the pending membership directory, or else the active one. Return None if it is missing or damaged."""
     config_map = _find_config_map(objects, names.membership_config(world.name))
-    data = data_of(config_map, "binaryData").get(DIRECTORY_FILE) if config_map else None
+    if config_map is None:
+        return None
     try:
+        data = data_of(config_map, "binaryData").get(DIRECTORY_FILE)
+        data = data or base64.b64decode(annotation(config_map, names.ACTIVE_MEMBERS))
         return decode(Directory, data) if data else None
-    except AgentWorldError:
+    except (AgentWorldError, ValueError):
         return None
 
 

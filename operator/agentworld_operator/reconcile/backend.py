@@ -315,6 +315,9 @@ class KubernetesBackend:
             documents[files.DIRECTORY_FILE] = encode(signed.directory)
         if documents or self._active_governance_keys:
             desired = documents_config_map(self._world, objects.membership_config(self._world.name), documents)
+            if signed.active is not None and signed.active.epoch > 1:
+                members = dataclasses.replace(signed.active, revoked=(), signatures=())
+                desired["metadata"]["annotations"][objects.ACTIVE_MEMBERS] = objects.to_base64(encode(members))
             await self._applier.ensure({**desired, "data": dict(sorted(self._active_governance_keys.items()))})
 
     def unsigned(self) -> Mapping[str, bytes]:

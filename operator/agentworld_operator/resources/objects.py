@@ -39,6 +39,11 @@ REACHED_HEIGHT = "agentworld.dev/reached"
 
 It is written once and lasts as long as the genesis.
 """
+ACTIVE_MEMBERS = "agentworld.dev/active-members"
+"""Annotation on the membership ConfigMap: the active directory in base64, without its revocations and signatures.
+
+After the World is deleted, nothing else says which keys its validators need.
+"""
 RESTORED_FROM = "agentworld.dev/restored"
 """Annotation on the genesis ConfigMap of a world that was restored from a bucket other than its own.
 

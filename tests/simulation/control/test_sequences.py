@@ -350,6 +350,24 @@ def test_invalid_world_does_not_vouch_for_a_new_bucket() -> None:
     check(script, 1)
 
 
+def test_world_is_adopted_after_all_its_first_keys_were_replaced() -> None:
+    async def script(user: User) -> None:
+        user.edit(KEY, {"generation": 2})
+        await user.plane.settle()
+        user.plane.skip(2 * 86_400_000)
+        await user.plane.settle()
+        uid = user.plane.resources("World")[NAME]["metadata"]["uid"]
+        for secret in user.plane.resources("Secret").values():
+            if secret["metadata"]["name"].endswith("aurora-0-g1"):
+                user.plane.kube.remove("Secret", secret["metadata"]["name"])
+        user.delete(WORLD)
+        await user.plane.wait(3)
+        user.reapply()
+        user.annotate(WORLD, "agentworld.dev/adopt", uid)
+
+    check(script, 1)
+
+
 def test_pruned_manifest_of_a_generated_validator_is_taken_back() -> None:
     async def script(user: User) -> None:
         user.commit({VALIDATOR: {"world": NAME, "suspend": True}})
