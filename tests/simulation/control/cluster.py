@@ -155,6 +155,12 @@ class SimulatedCluster(SimulatedPlane):
         """Let the holders of offline keys take part in the next round of proposals."""
         self._holders, self._due_ms = tuple(signers), self.now_ms
 
+    def pending_deactivations(self) -> list[str]:
+        events = [item for item in self.resources("Event").values() if item["reason"] == "DeactivationPending"]
+        latest = {event["message"].split()[4]: event["message"] for event in events}
+        declared = self.resources("WorldModule")
+        return [text for name, text in latest.items() if name not in declared and self.ledger.active_code(name)]
+
     def is_retained(self) -> bool:
         """Return whether the operator has seen the World's deletion policy, and has adopted its objects."""
         world = self.kube.read(*WORLD)

@@ -32,6 +32,8 @@ def complaints(plane: ControlPlane) -> Iterator[tuple[Key, str]]:
                 is_unready = kind == "World" and item["type"] == "Ready" and item["status"] != "True"
                 if (item["type"], item["status"]) in _COMPLAINTS or is_unready or item["reason"] == "Hibernated":
                     yield (kind, name), f"{item['type']} {item['reason']}: {item.get('message', '')}"
+    for message in plane.pending_deactivations():
+        yield WORLD, f"Event DeactivationPending: {message}"
 
 
 def follow_remedy(user: User) -> str | None:
@@ -74,7 +76,7 @@ def adopt(user: User, _key: Key, match: re.Match[str]) -> None:
 @remedy(r"""refers to a MembershipKey that does not exist.*?["']([a-z-]+)["'].*?create it with purpose Governance""")
 def create_governance_key(user: User, _key: Key, match: re.Match[str]) -> None:
     key = ("MembershipKey", match[1])
-    user.commit({key: next(commit[key] for commit in [user.git, *reversed(user.commits)] if key in commit)})
+    user.commit({key: user.last_applied[key]})
 
 
 @remedy(r"leaves the world without validators.*?set it to 1 or more")
@@ -173,7 +175,7 @@ def _bring_back(user: User, name: str) -> None:
     if number.isdigit() and int(number) >= user.spec["validators"]["replicas"]:
         user.edit(WORLD, {"validators": {"replicas": int(number) + 1}})
     elif not number.isdigit() and not _spec(user, key):
-        user.commit({key: next(commit[key] for commit in [user.git, *reversed(user.commits)] if key in commit)})
+        user.commit({key: user.last_applied[key]})
     if _spec(user, key).get("suspend") or _spec(user, key).get("drain"):
         user.edit(key, {"suspend": None, "drain": None})
 

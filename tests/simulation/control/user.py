@@ -63,6 +63,10 @@ class ControlPlane(abc.ABC):
     async def wait(self, steps: int) -> None:
         """Let the control plane and the nodes work for some steps of a few seconds each."""
 
+    def pending_deactivations(self) -> list[str]:
+        """Return the messages of the World's events about modules that are still active without their resources."""
+        return []
+
     def condition(self, key: Key, kind: str) -> dict[str, Any]:
         status = self.resources(key[0]).get(key[1], {}).get("status") or {}
         return next((item for item in status.get("conditions", []) if item["type"] == kind), {})
@@ -87,6 +91,8 @@ class User:
         self.plane = plane
         self.git: dict[Key, Spec] = {}
         self.commits: list[dict[Key, Spec]] = []
+        self.last_applied: dict[Key, Spec] = {}
+        """The latest accepted manifest of each resource, also after it was pruned."""
         self.signers: dict[str, Ed25519Signer] = {}
         """The keys and network identities that the user has generated, by key ID."""
         self.notes: list[str] = []
@@ -127,6 +133,7 @@ class User:
         for key, spec in changed.items():
             self.notes.append(f"{'apply' if key in accepted else 'refused:'} {' '.join(key)} {spec}")
         self.git |= {key: changed[key] for key in accepted}
+        self.last_applied |= self.git
         for key in [key for key in self.git if key not in manifests]:
             if self.delete(key) or key[1] not in self.plane.resources(key[0]):
                 del self.git[key]
