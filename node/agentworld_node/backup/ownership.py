@@ -5,7 +5,7 @@ It also writes only shortly after it has looked for claims, so an owner that was
 ends. All storage nodes of an instance do this independently, and agree through the records in the bucket.
 
 An instance that has lost the backup is a candidate again. It claims only while it has the bucket's last block. An
-objection ends the claims of a copy for good, but only delays the next claim of an instance that came before it.
+objection ends the claims of a copy permanently, but only delays the next claim of an instance that came before it.
 """
 
 from __future__ import annotations

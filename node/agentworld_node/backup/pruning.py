@@ -131,7 +131,7 @@ class Pruner:
         if self.bucket.pruning_problem:
             return RETRY_SECONDS
         if self._has_checked and self._is_missing_history() and not self.pruned.is_damaged:
-            # A backfill can take hours, and a copy that may not write to the bucket lacks its history for good.
+            # A backfill can take hours, and a copy that may not write to the bucket never gets its history.
             return CHECK_SECONDS if self.bucket.ownership.problem else RETRY_SECONDS
         has_work = self.pruned.is_damaged or self._is_missing_history() or self._next_page() is not None
         return 0.0 if has_work else CHECK_SECONDS

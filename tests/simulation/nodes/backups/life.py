@@ -188,7 +188,7 @@ class Life:
         await self._recover(self.draw.choice(self.sites))
 
     async def _recover(self, site: Site) -> None:
-        """Leave one site running. It must get a complete backup, by itself or by the advice that it gives."""
+        """Leave one site running. It must get a complete backup, without help or by the advice that it gives."""
         self.note("world", "heals", f"and only {site} remains")
         for other in [other for other in self.sites if other is not site]:
             self.delete(other)

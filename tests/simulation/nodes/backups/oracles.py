@@ -26,7 +26,7 @@ ORACLES = {
     "SAVED": "after an orderly stop, a restore has every acknowledged action, or the stop has said what is missing",
     "LIVING": "a copy never changes what a living original's restore gives",
     "DRILL": "a copy that has seen its original alive never writes to its backup",
-    "RESUMES": "the only running instance gets a complete backup by itself, unless the bucket has foreign blocks",
+    "RESUMES": "the only running instance gets a complete backup without help, unless the bucket has foreign blocks",
     "CLAIMED": "the status claims a backup only if a restore would succeed",
     "RUNS": "background work never stops a world",
     "ADVICE": "the advice in every error works",

@@ -99,7 +99,7 @@ class Host(Process):
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
-            self.site.life.fail("RUNS", f"{self.name} ended by itself: {error!r}")
+            self.site.life.fail("RUNS", f"{self.name} ended unexpectedly: {error!r}")
 
     def status(self) -> NodeStatus:
         return self.context.copy().run(self.reporter.status)
