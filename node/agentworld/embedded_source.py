@@ -8,6 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from agentworld_core.world.modules.provenance import has_reserved_names
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, sections_of
 
 _MAX_MEMORY_BYTES = 8 * 1024 * 1024
@@ -42,7 +43,8 @@ def restore_files(code: bytes) -> dict[str, bytes]:
     """Return source files from which a module can be built again, by name, the script first."""
     from agentworld_sandbox.restoring import restore_source
 
-    return {file.name: restore_source(file.text) for file in read_files(code).values()}
+    is_earlier = not has_reserved_names(code)
+    return {file.name: restore_source(file.text, is_earlier=is_earlier) for file in read_files(code).values()}
 
 
 def read_entry(code: bytes, key: str) -> dict[str, Any]:

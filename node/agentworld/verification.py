@@ -278,6 +278,7 @@ def _build_error(
     else:
         remedy = (
             "check that the rules keep no data between calls outside the state and rows, and that they depend neither "
-            "on the text of an exception, nor on the ids of events, nor on how a step is split into blocks"
+            "on the text of an exception, nor on the ids of events, nor on how a step is split into blocks. "
+            "Otherwise the two interpreters differ; see 'Differences from CPython' in docs/reference/modules.md"
         )
     return RunDiffers(message, height=height, remedy=remedy)

@@ -32,6 +32,7 @@ def with_overrides(source: bytes, overrides: Mapping[str, str]) -> bytes:
     return _COMMENT.sub(b"", source) + (_PREFIX + pairs.encode() if pairs else b"")
 
 
-def describe_overrides(source: bytes) -> dict[str, dict[str, str]]:
-    """Return the entry for a module's description, if any parameter is overridden."""
-    return {"overridden": overrides} if (overrides := read_overrides(source)) else {}
+def describe_overrides(*sources: bytes) -> dict[str, dict[str, str]]:
+    """Return the entry for a module's description, if any parameter of its files is overridden."""
+    overrides = {name: original for source in sources for name, original in read_overrides(source).items()}
+    return {"overridden": overrides} if overrides else {}

@@ -21,9 +21,11 @@ from collections.abc import Callable, Collection, Iterator
 
 from agentworld_client.rule_names import parse_module, suggest_name
 from agentworld_core.errors import InvalidField
+from agentworld_core.world.modules.generated_names import RESERVED_PREFIX, generated_name
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 from agentworld_core.world.modules.script_names import Namespace, imported_module, is_package
 from agentworld_sandbox.script_calls import certain_spellings
+from agentworld_sandbox.script_errors import raise_errors
 from agentworld_sandbox.script_imports import IO_REMEDY, MODULE_ALIASES, check_members, find_defined_names
 from agentworld_sandbox.script_types import walk_evaluated
 
@@ -194,38 +196,66 @@ def _check_breakpoints(name: str, tree: ast.Module) -> None:
 def check(name: str, tree: ast.Module, *, native: bool = False, namespace: Namespace | None = None) -> None:
     """Raise InvalidField if a script uses anything that MicroPython cannot run, or would run differently from CPython.
 
-    ``name`` is the file name for the error. ``native`` allows ``breakpoint()``. ``namespace`` resolves the file's
-    imports.
+    ``name`` is the file name for the error, which lists all unsupported names. ``native`` allows ``breakpoint()``.
+    ``namespace`` resolves the file's imports.
     """
-    namespace = namespace or Namespace(tree)
+    raise_errors(_find_errors(name, namespace or Namespace(tree), native=native))
+
+
+def _find_errors(name: str, namespace: Namespace, *, native: bool) -> Iterator[InvalidField]:
+    tree = namespace.tree
     for node in ast.walk(tree):
-        kind = type(node).__name__
-        if kind in _UNSUPPORTED_SYNTAX:
-            raise _syntax_error(name, node.lineno, kind)  # type: ignore[attr-defined]
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _FORBIDDEN_CALLS:
-            raise script_error(name, node.lineno, f"rules cannot call {node.func.id}()", _FORBIDDEN_CALLS[node.func.id])
-        if isinstance(node, ast.FormattedValue) and node.conversion == ord("a"):
-            raise script_error(name, node.lineno, "rules cannot use !a in an f-string", "write !r")
+        if problem := _explain_unsupported(node):
+            yield script_error(name, node.lineno, *problem)  # type: ignore[attr-defined]
         if isinstance(node, ast.FunctionDef):
             _check_parameters(name, node)
-            if node.name in _UNSUPPORTED_METHODS:
-                problem = f"the rule interpreter never calls {node.name}()"
-                raise script_error(name, node.lineno, problem, "rename the method and call it explicitly")
-        if isinstance(node, ast.Attribute) and node.attr in _UNSUPPORTED_ATTRIBUTES:
-            raise script_error(
-                name, node.lineno, f"rules cannot use .{node.attr}", "rewrite the code without this attribute"
-            )
-        if isinstance(node, ast.ClassDef) and any(keyword.arg != "total" for keyword in node.keywords):
-            raise script_error(
-                name, node.lineno, "rules cannot use class keywords such as metaclass=", "use a decorator"
-            )
     check_members(name, namespace)
     _check_views(name, tree)
-    _check_api_names(name, tree)
-    _check_names(name, tree)
-    _check_bases(name, tree)
+    yield from _find_unknown_api_names(name, tree)
+    if not any(type(node).__name__ in _UNSUPPORTED_SYNTAX for node in ast.walk(tree)):  # it may define names
+        yield from _find_undefined_names(name, tree)
+    for scope in ast.walk(tree):
+        if isinstance(scope, ast.Module | ast.FunctionDef):
+            _check_bases(name, scope)
     if not native:
         _check_breakpoints(name, tree)
+
+
+def _explain_unsupported(node: ast.AST) -> tuple[str, str] | None:
+    """Return the problem and the remedy if rules cannot use a node."""
+    problem = None
+    match node:
+        case _ if syntax := _UNSUPPORTED_SYNTAX.get(type(node).__name__):
+            problem = f"rules cannot use {syntax[0]}", syntax[1]
+        case ast.Call(func=ast.Name(id=function)) if function in _FORBIDDEN_CALLS:
+            problem = f"rules cannot call {function}()", _FORBIDDEN_CALLS[function]
+        case ast.FormattedValue() if node.conversion == ord("a"):
+            problem = "rules cannot use !a in an f-string", "write !r"
+        case ast.FunctionDef() if node.name in _UNSUPPORTED_METHODS:
+            problem = f"the rule interpreter never calls {node.name}()", "rename the method and call it explicitly"
+        case ast.Attribute() if node.attr in _UNSUPPORTED_ATTRIBUTES:
+            problem = f"rules cannot use .{node.attr}", "rewrite the code without this attribute"
+        case ast.ClassDef() if any(keyword.arg != "total" for keyword in node.keywords):
+            problem = "rules cannot use class keywords such as metaclass=", "use a decorator"
+        case _ if any(name.startswith(RESERVED_PREFIX) for name in find_defined_names([node])):
+            problem = f"names that start with {RESERVED_PREFIX} are reserved for the build", "choose another name"
+    return problem
+
+
+def check_with_statements(name: str, text: bytes, tree: ast.Module) -> None:
+    """Raise InvalidField for parentheses around the items of a ``with``, which the syntax tree does not show."""
+    statements = [node for node in ast.walk(tree) if isinstance(node, ast.With)]
+    if not statements:
+        return
+    code, offsets = _STRING_OR_COMMENT.sub(lambda match: b" " * len(match[0]), text), _Edits(text)
+    for node in statements:
+        last = node.items[-1]
+        header = code[offsets.start(node) : offsets.start(last.optional_vars or last.context_expr)]
+        # These brackets are open before the last `as`, or else before the last comma.
+        before = re.split(rb"\bas\b(?!.*\bas\b)" if last.optional_vars else rb",(?!.*,)", header, flags=re.DOTALL)[0]
+        if (last.optional_vars or len(node.items) > 1) and before.count(b"(") > before.count(b")"):
+            remedy = "remove them, and continue a long line with a backslash"
+            raise script_error(name, node.lineno, "rules cannot put parentheses around the items of with", remedy)
 
 
 def check_payloads(name: str, namespace: Namespace) -> None:
@@ -235,16 +265,14 @@ def check_payloads(name: str, namespace: Namespace) -> None:
         signatures.payload(rule)
 
 
-def _check_bases(name: str, tree: ast.Module) -> None:
+def _check_bases(name: str, tree: ast.Module | ast.FunctionDef) -> None:
     """Raise InvalidField for the first class whose method resolution order would differ in MicroPython.
 
     MicroPython searches the bases depth-first instead of using C3 linearization, and so does its ``super()``.
     """
     classes: dict[str, type] = {}
     super_callers = set[str]()
-    for node in tree.body:
-        if not isinstance(node, ast.ClassDef):
-            continue
+    for node in sorted(_find_classes(tree), key=lambda node: node.lineno):
         origins = [base.value if isinstance(base, ast.Subscript) else base for base in node.bases]
         bases = [classes[base.id] for base in origins if isinstance(base, ast.Name) and base.id in classes]
         if any(isinstance(part, ast.Name) and part.id == "super" for part in ast.walk(node)):
@@ -263,12 +291,28 @@ def _check_bases(name: str, tree: ast.Module) -> None:
             raise script_error(name, node.lineno, problem, "use a single base class, and composition for the others")
 
 
+def _find_classes(scope: ast.AST) -> Iterator[ast.ClassDef]:
+    """Yield the classes that a module or a function defines itself, also within blocks such as ``if``."""
+    nodes = list(ast.iter_child_nodes(scope))
+    for node in nodes:
+        if isinstance(node, ast.ClassDef):
+            yield node
+        elif isinstance(node, ast.stmt | ast.ExceptHandler) and not isinstance(node, ast.FunctionDef):
+            nodes += ast.iter_child_nodes(node)
+
+
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
     """Raise InvalidField if a script uses a standard library name or keyword argument that rules do not have.
 
     Rules run with our own reduced versions of the standard modules. ``library`` takes a module name and returns the
     syntax tree of our version, or None to skip the check for that module. ``name`` is the file name for the error.
     """
+    raise_errors(_find_library_errors(name, tree, library))
+
+
+def _find_library_errors(
+    name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]
+) -> Iterator[InvalidField]:
     imported: dict[str, tuple[str, str]] = {}
     for node in walk_evaluated(tree):
         if isinstance(node, ast.Import):
@@ -276,7 +320,16 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
             imported |= {alias.asname or alias.name: (node.module, alias.name) for alias in node.names}
             for alias in node.names:
-                _find_definition(name, node, (node.module, alias.name), library)
+                if isinstance(error := _find_definition(name, node, (node.module, alias.name), library), InvalidField):
+                    imported.pop(alias.asname or alias.name, None)
+                    yield error
+    yield from _find_unsupported_uses(name, tree, imported, library)
+
+
+def _find_unsupported_uses(
+    name: str, tree: ast.Module, imported: dict[str, tuple[str, str]], library: Callable[[str], ast.Module | None]
+) -> Iterator[InvalidField]:
+    """Yield the errors in the uses of imported names. ``imported`` has the module and the member for each."""
     for node in ast.walk(tree):  # a variable with the same name as an import may shadow it
         if isinstance(node, ast.arg) or (isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)):
             imported.pop(node.arg if isinstance(node, ast.arg) else node.id, None)
@@ -288,21 +341,23 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
             module, imported_member = imported.get(target.value.id, ("", "-"))
             member = None if imported_member else (module, target.attr)
         definition = _find_definition(name, node, member, library) if member else None
+        if isinstance(definition, InvalidField):
+            yield definition
         if not isinstance(node, ast.Call) or not isinstance(definition, ast.FunctionDef) or definition.args.kwarg:
             continue
         accepted = {parameter.arg for parameter in (*definition.args.args, *definition.args.kwonlyargs)}
         for keyword in node.keywords:
             if keyword.arg and keyword.arg not in accepted:
                 problem = f"{definition.name}() does not support {keyword.arg}= in rules"
-                raise script_error(name, node.lineno, problem, "omit the argument, or write your own function")
+                yield script_error(name, node.lineno, problem, "omit the argument, or write your own function")
 
 
 def _find_definition(
     name: str, node: ast.expr | ast.stmt, member: tuple[str, str], library: Callable[[str], ast.Module | None]
-) -> ast.stmt | None:
+) -> ast.stmt | InvalidField | None:
     """Return the statement of our library that defines ``(module, member)``, or None if it cannot be determined.
 
-    Raises InvalidField if we have the module but it lacks that member.
+    The result is an error if we have the module but it lacks that member.
     """
     module, member_name = member
     tree = library(module)
@@ -311,7 +366,7 @@ def _find_definition(
     definitions = {name: statement for statement in tree.body for name in _defined_names(statement)}
     if member_name not in definitions and ("__getattr__" not in definitions or member_name in _TYPING_REMEDIES):
         remedy = _TYPING_REMEDIES.get(member_name, "write your own implementation")
-        raise script_error(name, node.lineno, f"{module}.{member_name} is not available in rules", remedy)
+        return script_error(name, node.lineno, f"{module}.{member_name} is not available in rules", remedy)
     return definitions.get(member_name)
 
 
@@ -374,8 +429,8 @@ def _has_table_argument(call: ast.expr) -> bool:
     )
 
 
-def _check_api_names(name: str, tree: ast.Module) -> None:
-    """Raise InvalidField for a name that ``agentworld`` does not have, unless a ``try`` may be testing for it."""
+def _find_unknown_api_names(name: str, tree: ast.Module) -> Iterator[InvalidField]:
+    """Yield an error for each name that ``agentworld`` does not have, unless a ``try`` may be testing for it."""
     nodes = list(ast.walk(tree))
     guarded = {part for node in nodes if isinstance(node, ast.Try) for line in node.body for part in ast.walk(line)}
     imports = [alias for node in nodes if isinstance(node, ast.Import) for alias in node.names]
@@ -390,7 +445,7 @@ def _check_api_names(name: str, tree: ast.Module) -> None:
             used.append((node.attr, node))
     for member, node in used:
         if node not in guarded and not member.startswith("_") and member not in _find_api_names():
-            raise script_error(name, node.lineno, f"agentworld has no {member}", suggest_name(member))
+            yield script_error(name, node.lineno, f"agentworld has no {member}", suggest_name(member))
 
 
 @functools.cache
@@ -403,23 +458,25 @@ def _find_api_names() -> frozenset[str]:
     return frozenset(name for statement in statements for name in _defined_names(statement))
 
 
-def _check_names(name: str, tree: ast.Module) -> None:
-    """Raise InvalidField for the first name that the script uses but never defines, which would fail at run time.
+def _find_undefined_names(name: str, tree: ast.Module) -> Iterator[InvalidField]:
+    """Yield an error for each name that the script uses but never defines, which would fail at run time.
 
     Scopes are ignored, and so are annotations, which MicroPython does not evaluate. A star import disables the check.
     """
     nodes = walk_evaluated(tree)
     defined = find_defined_names(nodes) | _BUILT_IN_NAMES
     undefined = [node for node in nodes if isinstance(node, ast.Name) and node.id not in defined]
-    if undefined and "*" not in defined:
-        first = min(undefined, key=lambda node: (node.lineno, node.col_offset))
+    first_uses: dict[str, ast.Name] = {}
+    for node in sorted(undefined, key=lambda node: (node.lineno, node.col_offset)):
+        first_uses.setdefault(node.id, node)
+    for first in () if "*" in defined else first_uses.values():
         suggestions = difflib.get_close_matches(first.id, defined, 1)
         remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
         if first.id in (*_RULE_SIGNATURES, *_NEWER_API_NAMES, "chance", "emit", "refuse", "start"):
             remedy = f"add `from agentworld import {first.id}`"
         elif first.id in find_defined_names(ast.walk(tree)):
             remedy = "move it out of `if TYPE_CHECKING:`, or write the type in quotes"
-        raise script_error(name, first.lineno, f"{first.id} is not defined", remedy)
+        yield script_error(name, first.lineno, f"{first.id} is not defined", remedy)
 
 
 class _Edits:
@@ -495,7 +552,7 @@ class _Edits:
 
 
 def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set, *, is_sorted: bool) -> None:
-    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``.
+    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``spread(([a, Star(b)]))``.
 
     ``is_sorted`` says that the order of the result does not matter.
     """
@@ -504,25 +561,27 @@ def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set, *, is_
         return
     start, end = edits.start(node), edits.end(node)
     if isinstance(node, ast.Set) and not is_sorted:
-        # The items pass through a list, because a set would order each _Star by its memory address.
-        edits.insert(start, b"{_item for _item in _spread([", replaces=1)
+        # The items pass through a list, because a set would order each Star by its memory address.
+        edits.insert(start, f"{{_item for _item in {generated_name('spread')}([".encode(), replaces=1)
         edits.insert(end - 1, b"])")
     else:
-        # The outer parentheses separate the name from a keyword, so that ``return[*a]`` is not ``return_spread``.
-        edits.insert(start, b"(_spread((")
+        # The outer parentheses separate the name from a keyword, so that ``return[*a]`` does not become one name.
+        edits.insert(start, f"({generated_name('spread')}((".encode())
         edits.insert_closing(end, b")))")
     for star in stars:
-        edits.insert(edits.start(star), b"_Star(", replaces=1)
+        edits.insert(edits.start(star), f"{generated_name('Star')}(".encode(), replaces=1)
         edits.insert_closing(edits.end(star), b")")
 
 
 def _rewrite_unpacking(edits: _Edits, node: ast.Dict) -> None:
-    """Rewrite ``{**a}`` to ``_merge({_Rest(): a})``."""
-    edits.insert(edits.start(node), b"(_merge(")
+    """Rewrite ``{**a}`` to ``merge({Rest(): a})``. The interpreter merges the value of that key."""
+    edits.insert(edits.start(node), f"({generated_name('merge')}(".encode())
     edits.insert_closing(edits.end(node), b"))")
     for key, value in zip(node.keys, node.values, strict=True):
         if key is None:
-            edits.insert(edits.find_before(edits.start(value), b"**"), b"_Rest():", replaces=2)
+            edits.insert(
+                edits.find_before(edits.start(value), b"**"), f"{generated_name('Rest')}():".encode(), replaces=2
+            )
 
 
 def _remove_slash(edits: _Edits, node: ast.arguments) -> None:
@@ -625,13 +684,23 @@ def _format_template(node: ast.JoinedStr, values: list[str], owner: str, typed: 
             copy = ast.parse(code)
             pairs = zip(ast.walk(part.value), list(ast.walk(copy))[2:], strict=False)  # skip the module and statement
             adapted = adapt(code.encode(), copy, owner, typed={new for old, new in pairs if old in typed})
-            values.append(f"({adapted.decode()})")
+            values.append(f"{_early_text(part, node)}({adapted.decode()})")
             spec = ""
             if isinstance(part.format_spec, ast.JoinedStr):
                 spec = _format_template(part.format_spec, values, owner, typed)
             conversion = "" if part.conversion < 0 else f"!{chr(part.conversion)}"
             parts.append("{" + conversion + (f":{spec}" if spec else "") + "}")
     return "".join(parts)
+
+
+def _early_text(field: ast.FormattedValue, string: ast.JoinedStr) -> str:
+    """Return the function that takes a field's text before a later field can change its value, if that is possible."""
+    later = string.values[string.values.index(field) + 1 :]
+    if not any(isinstance(node, ast.Call) for part in later for node in ast.walk(part)):
+        return ""
+    if field.conversion < 0:  # a list or a dict takes no format specification
+        return "" if field.format_spec else generated_name("f")
+    return generated_name("s" if field.conversion == ord("s") else "r")
 
 
 def _walk_with_owner(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, str]]:
@@ -672,7 +741,11 @@ def _rewrite_class(edits: _Edits, node: ast.ClassDef) -> None:
     """List the fields of a class, and replace the ``total=`` of a TypedDict with a base class that has no effect."""
     for keyword in node.keywords:
         start, end = edits.start(keyword), edits.end(keyword)
-        edits.insert(start, b"object" + b"\n" * ((keyword.end_lineno or 0) - keyword.lineno), replaces=end - start)
+        edits.insert(
+            start,
+            generated_name("object").encode() + b"\n" * ((keyword.end_lineno or 0) - keyword.lineno),
+            replaces=end - start,
+        )
     fields = [s for s in node.body if isinstance(s, ast.AnnAssign) and isinstance(s.target, ast.Name)]
     if fields:
         names = "".join(map(_field_entry, fields))
@@ -700,7 +773,7 @@ def adapt(
     sorted_arguments = set(_find_sorted_arguments(tree))
     for node, class_name in _walk_with_owner(tree, owner):
         if isinstance(node, ast.expr) and node in typed:
-            edits.insert(edits.start(node), b"(_typed(")
+            edits.insert(edits.start(node), f"({generated_name('typed')}(".encode())
             edits.insert_closing(edits.end(node), b"))")
         if class_name and (offset := _private_name_offset(edits, node)) is not None:
             edits.insert(offset, f"_{class_name}".encode())
@@ -732,7 +805,8 @@ def parse_adapted(text: bytes) -> ast.Module:
     for node in ast.walk(tree):
         if isinstance(node, ast.Assign | ast.AnnAssign):
             match node.value:
-                case ast.Call(func=ast.Name(id="_merge"), args=[ast.Dict() as items]):
-                    items.keys = [key if key and ast.unparse(key) != "_Rest()" else None for key in items.keys]
+                case ast.Call(func=ast.Name(id=name), args=[ast.Dict() as items]) if name == generated_name("merge"):
+                    rest = f"{generated_name('Rest')}()"
+                    items.keys = [key if key and ast.unparse(key) != rest else None for key in items.keys]
                     node.value = items
     return tree

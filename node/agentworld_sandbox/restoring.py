@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import accumulate
 
+from agentworld_core.world.modules.generated_names import earlier_name, generated_name, with_earlier_names
 from agentworld_core.world.modules.rule_schema import rules_for_actions
 from agentworld_sandbox.dialect import adapt
 from agentworld_sandbox.script_imports import MODULE_ALIASES
@@ -27,13 +28,16 @@ _Edit = tuple[int, int, bytes]
 """The start and the end of a part of the text, and its replacement."""
 
 
-def restore_source(adapted: bytes) -> bytes:
-    """Return the source from which the build has made a text. A text that is not valid Python stays as it is."""
+def restore_source(adapted: bytes, *, is_earlier: bool = False) -> bytes:
+    """Return the source from which the build has made a text. A text that is not valid Python stays as it is.
+
+    ``is_earlier`` says that a release up to 0.5.0 has built it, whose generated names have no reserved prefix.
+    """
     text = _ADDED_STATEMENTS.sub(b"", adapted)
     with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
         for _ in range(_MAX_NESTING):  # each pass restores the outermost of nested expressions
             parts, position = [], 0
-            for start, end, replacement in sorted(_Source(text).find_edits()):
+            for start, end, replacement in sorted(_Source(text, is_earlier=is_earlier).find_edits()):
                 if start >= position:
                     parts += [text[position:start], replacement]
                     position = end
@@ -46,7 +50,10 @@ def restore_source(adapted: bytes) -> bytes:
 class _Source:
     """A text with its syntax tree."""
 
-    def __init__(self, text: bytes):
+    def __init__(self, text: bytes, *, is_earlier: bool):
+        self._is_earlier = is_earlier
+        spell = earlier_name if is_earlier else generated_name
+        self._names = {name: spell(name) for name in ("Rest", "Star", "merge", "object", "spread", "typed")}
         self._text, self._tree = text, ast.parse(text)
         self._line_offsets = [0, *accumulate(len(line) + 1 for line in text.split(b"\n"))]
 
@@ -61,22 +68,25 @@ class _Source:
                 yield edit
 
     def _find_edit(self, node: ast.AST) -> _Edit | None:  # noqa: PLR0911 - one case for each rewrite
+        names = self._names
         match node:
-            case ast.Call(ast.Name("_spread"), [_]) if self._read(node).startswith(b"_spread(("):
+            case ast.Call(ast.Name(name), [_]) if self._read(node).startswith(f"{names['spread']}((".encode()):
                 start, end = self._span(node)
-                return start - 1, end + 1, self._text[start + len(b"_spread((") : end - len(b"))")]
-            case ast.SetComp(ast.Name("_item"), [ast.comprehension(iter=ast.Call(ast.Name("_spread"), [items_list]))]):
+                return start - 1, end + 1, self._text[start + len(f"{name}((") : end - len("))")]
+            case ast.SetComp(ast.Name("_item"), [ast.comprehension(iter=ast.Call(ast.Name(name), [items_list]))]) if (
+                name == names["spread"]
+            ):
                 return *self._span(node), b"{" + self._read(items_list)[1:-1] + b"}"
-            case ast.Call(ast.Name("_Star"), [_]):
-                return *self._span(node), b"*" + self._read(node)[len(b"_Star(") : -1]
-            case ast.Call(ast.Name("_typed"), [_]):
+            case ast.Call(ast.Name(name), [_]) if name == names["Star"]:
+                return *self._span(node), b"*" + self._read(node)[len(f"{name}(") : -1]
+            case ast.Call(ast.Name(name), [_]) if name == names["typed"]:
                 start, end = self._span(node)
-                return start - 1, end + 1, self._text[start + len(b"_typed(") : end - 1]
-            case ast.ClassDef(bases=[_, *_, ast.Name("object") as keyword]):  # a TypedDict
+                return start - 1, end + 1, self._text[start + len(f"{name}(") : end - 1]
+            case ast.ClassDef(bases=[_, *_, ast.Name(name) as keyword]) if name == names["object"]:  # a TypedDict
                 return *self._span(keyword), b"total=False"
-            case ast.Call(ast.Name("_merge"), [ast.Dict() as entries]):
+            case ast.Call(ast.Name(name), [ast.Dict() as entries]) if name == names["merge"]:
                 start, end = self._span(node)
-                return start - 1, end + 1, self._read(entries).replace(b"_Rest():", b"**")
+                return start - 1, end + 1, self._read(entries).replace(f"{names['Rest']}():".encode(), b"**")
             case ast.Call(ast.Attribute(ast.Constant(str(template)), "format"), values, []):
                 return self._restore_f_string(node, template, values)
             case ast.ImportFrom(str(module), level=0) if module.startswith("_"):
@@ -88,8 +98,9 @@ class _Source:
         """Restore an f-string if it gives this very call again. The user may have written the call."""
         start, end = self._span(call)
         with suppress(SyntaxError, ValueError, StopIteration):
-            restored = ast.unparse(_build_f_string(template, iter(values))).encode()
-            if adapt(restored, ast.parse(restored)) == self._text[start - 1 : end + 1]:
+            restored = ast.unparse(_build_f_string(template, map(_without_early_text, values))).encode()
+            again = adapt(restored, ast.parse(restored))
+            if (with_earlier_names(again) if self._is_earlier else again) == self._text[start - 1 : end + 1]:
                 return start - 1, end + 1, restored
         return None
 
@@ -99,6 +110,13 @@ class _Source:
 
     def _read(self, node: ast.expr | ast.stmt) -> bytes:
         return self._text[slice(*self._span(node))]
+
+
+def _without_early_text(value: ast.expr) -> ast.expr:
+    match value:
+        case ast.Call(ast.Name(name), [field]) if name in map(generated_name, "frs"):
+            return field
+    return value
 
 
 def _build_f_string(template: str, values: Iterator[ast.expr]) -> ast.JoinedStr:

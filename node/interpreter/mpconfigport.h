@@ -36,6 +36,7 @@
 #define MICROPY_PY_BUILTINS_INPUT (0)
 #define MICROPY_PY_BUILTINS_STR_CENTER (0) /* library/_additions.py has a version with all arguments */
 #define MICROPY_PY_CMATH (0)
+#define MICROPY_PY_COLLECTIONS_DEQUE (0)       /* library/collections.py has a complete one */
 #define MICROPY_PY_COLLECTIONS_ORDEREDDICT (0) /* every dict is ordered */
 #define MICROPY_PY_DEFLATE (0)
 #define MICROPY_PY_ERRNO (0)

@@ -67,19 +67,19 @@ mp_obj_t rules_compare(mp_binary_op_t op, mp_obj_t n, double x) {
 }
 double rules_power(double x, double y) {
   double z = pow(x, y);
-  if (isinf(z) && isfinite(x) && isfinite(y)) mp_raise_msg(&mp_type_OverflowError, MP_ERROR_TEXT("math range error"));
+  if (isinf(z) && x && isfinite(x) && isfinite(y)) mp_raise_msg(&mp_type_OverflowError, MP_ERROR_TEXT("math range error"));
   return z;
 }
 
-/* Parse a float literal that the interpreter has already validated. It may contain underscores. */
-double rules_parsed(const char *from, const char *to) {
-  char *text = m_new(char, to - from + 1), *end = text;
-  for (; from < to; from++)
-    if (*from != '_') *end++ = *from;
-  *end = 0;
-  double x = strtod(text, NULL);
+/* Parse the digits, the point and the exponent of a float. Return false if a part of them lacks its digits. */
+bool rules_parsed(const char *from, const char *to, double *result) {
+  char *text = m_new(char, to - from + 1), *end;
+  memcpy(text, from, to - from);
+  text[to - from] = 0;
+  *result = strtod(text, &end);
+  bool is_complete = !*end;
   m_free(text);
-  return x;
+  return is_complete;
 }
 
 /* ---- Rounding and printing floats */
@@ -170,7 +170,7 @@ typedef struct {
   size_t fill_size;
   int width, precision;
   char align, sign, group, type;
-  bool with_prefix;
+  bool with_prefix, is_zero_positive;
 } format;
 
 static bool is_in(char c, const char *set) { return c && strchr(set, c); }
@@ -186,20 +186,32 @@ static _Noreturn void raise_bad_format(mp_obj_t value, char type) {
   mp_raise_msg_varg(&mp_type_ValueError, MP_ERROR_TEXT("Unknown format code '%c' for object of type '%s'"), type,
                     mp_obj_get_type_str(value));
 }
+static int parse_count(const char **s, const char *end) {
+  int count = 0;
+  for (; *s < end && is_in(**s, "0123456789"); ++*s)
+    if ((count = count * 10 + **s - '0') > 1 << 20) raise_bad_format(mp_const_none, 0);
+  return count;
+}
 static format parse_format(const char *s, const char *end) {
-  format f = {" ", 1, 0, -1, 0, '-'};
+  format f = {" ", 1, 0, -1};
+  const char *start = s;
   size_t first = s < end ? utf8_size(s, end) : 0;
   if (s + first < end && is_in(s[first], "<>=^")) f.fill = s, f.fill_size = first, s += first, f.align = *s++;
   else if (s < end && is_in(*s, "<>=^")) f.align = *s++;
+  bool has_fill = s - start > 1;
   if (s < end && is_in(*s, "+- ")) f.sign = *s++;
+  if (s < end && *s == 'z') f.is_zero_positive = true, s++;
   if (s < end && *s == '#') f.with_prefix = true, s++;
-  if (s < end && *s == '0' && *f.fill == ' ') f.fill = "0", f.align = f.align ? f.align : '0', s++;
-  for (; s < end && is_in(*s, "0123456789"); s++) f.width = f.width * 10 + *s - '0';
+  if (s < end && *s == '0' && !has_fill) f.fill = "0", f.align = f.align ? f.align : '0', s++;
+  f.width = parse_count(&s, end);
   if (s < end && is_in(*s, ",_")) f.group = *s++;
-  if (s < end && *s == '.')
-    for (f.precision = 0, s++; s < end && is_in(*s, "0123456789"); s++) f.precision = f.precision * 10 + *s - '0';
+  if (s < end && *s == '.') {
+    const char *digits = ++s;
+    f.precision = parse_count(&s, end);
+    if (s == digits) raise_bad_format(mp_const_none, 0);
+  }
   if (s < end) f.type = *s++;
-  if (s < end || f.width > 1 << 20 || f.precision > 1 << 20) raise_bad_format(mp_const_none, 0);
+  if (s < end) raise_bad_format(mp_const_none, 0);
   return f;
 }
 static void write_fill(const mp_print_t *to, const format *f, int times) {
@@ -253,7 +265,13 @@ static void write_float(const mp_print_t *to, format *f, mp_obj_t value) {
     write_general(text = m_new(char, precision + 16), format_double(fabs(x), "%.*e", precision - 1),
                   precision - 1, true);
   }
-  write_number(to, f, signbit(x) && !isnan(x), "", text, (int)strspn(text, "0123456789"));
+  if (f->with_prefix && !type && isfinite(x) && !strchr(text, '.')) { /* 1e+22 becomes 1.e+22 */
+    memmove(text + 2, text + 1, strlen(text));
+    text[1] = '.';
+  }
+  bool is_zero = isfinite(x) && strcspn(text, "123456789") >= strcspn(text, "eE");
+  bool is_negative = signbit(x) && !isnan(x) && !(is_zero && f->is_zero_positive);
+  write_number(to, f, is_negative, "", text, (int)strspn(text, "0123456789"));
 }
 static void write_int(const mp_print_t *to, format *f, mp_obj_t value, int min_digits) {
   char buffer[80], *text = buffer, c = f->type;
@@ -300,34 +318,32 @@ void rules_format(const mp_print_t *to, mp_obj_t value, char conversion, const c
     mp_load_method_maybe(value, qstr_from_str("__format__"), call);
     if (call[0] != MP_OBJ_NULL) {
       call[2] = mp_obj_new_str(spec, size);
-      return mp_obj_print_helper(to, mp_call_method_n_kw(1, 0, call), PRINT_STR);
+      mp_obj_t text = rules_native(mp_call_method_n_kw(1, 0, call));
+      if (!mp_obj_is_str(text)) mp_raise_TypeError(MP_ERROR_TEXT("__format__ must return a str"));
+      return mp_obj_print_helper(to, text, PRINT_STR);
     }
   }
   if (!size) return mp_obj_print_helper(to, value, PRINT_STR);
-  const mp_obj_type_t *const plain[] = {&mp_type_int, &mp_type_float, &mp_type_str};
-  /* Unwrap an instance of a subclass of int, float or str. */
-  for (int i = 0; i < 3 && mp_obj_is_instance_type(mp_obj_get_type(value)); i++) {
-    mp_obj_t native = mp_obj_cast_to_native_base(value, MP_OBJ_FROM_PTR(plain[i]));
-    if (native != MP_OBJ_NULL) value = native;
-  }
+  value = rules_native(value);
+  if (!mp_obj_is_integer(value) && !mp_obj_is_float(value) && !mp_obj_is_str(value))
+    mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("unsupported format string passed to %s.__format__"),
+                      mp_obj_get_type_str(value));
   format f = parse_format(spec, spec + size);
   bool is_int = mp_obj_is_int(value) || mp_obj_is_bool(value);
-  if (is_int && f.type == 'c' && f.sign != '-')
-    mp_raise_ValueError(MP_ERROR_TEXT("Sign not allowed with integer format specifier 'c'"));
+  bool has_number_option = f.sign || f.group || f.with_prefix || f.is_zero_positive;
+  if (is_int && f.type == 'c' && (has_number_option || f.precision >= 0)) raise_bad_format(value, 0);
   if (is_int && f.type == 'c') return write_text(to, &f, f.align && f.align != '0' ? f.align : '>', character(value));
   if (is_int && is_in(f.type ? f.type : 'd', "bdnoxX")) {
     if (f.precision >= 0) mp_raise_ValueError(MP_ERROR_TEXT("Precision not allowed in integer format specifier"));
+    if (f.is_zero_positive) raise_bad_format(value, 0);
     return write_int(to, &f, value, 0);
   }
   if (is_int || mp_obj_is_float(value)) {
     if (f.type && !is_in(f.type, "eEfFgGn%")) raise_bad_format(value, f.type);
     return write_float(to, &f, value);
   }
-  if (!mp_obj_is_str(value))
-    mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("unsupported format string passed to %s.__format__"),
-                      mp_obj_get_type_str(value));
   if (f.type && f.type != 's') raise_bad_format(value, f.type);
-  if (f.align == '=' || f.sign != '-' || f.group) mp_raise_ValueError(MP_ERROR_TEXT("this format is for numbers"));
+  if (f.align == '=' || has_number_option) mp_raise_ValueError(MP_ERROR_TEXT("this format is for numbers"));
   write_text(to, &f, f.align && f.align != '0' ? f.align : '<', value);
 }
 
@@ -343,7 +359,8 @@ void rules_percent(const mp_print_t *to, mp_obj_t value, char type, int flags, b
   }
   if (flags & PF_FLAG_PAD_AFTER_SIGN && f.align == '>') f.fill = "0", f.align = '=';
   f.sign = flags & PF_FLAG_SHOW_SIGN ? '+' : flags & PF_FLAG_SPACE_SIGN ? ' ' : '-';
-  if (mp_obj_is_instance_type(mp_obj_get_type(value))) value = mp_call_function_1(MP_OBJ_FROM_PTR(&mp_type_int), value);
+  if (mp_obj_is_instance_type(mp_obj_get_type(value = rules_native(value))))
+    value = mp_call_function_1(MP_OBJ_FROM_PTR(is_in(type, "eEfFgG") ? &mp_type_float : &mp_type_int), value);
   bool is_int = mp_obj_is_int(value) || mp_obj_is_bool(value);
   if (!is_int && !mp_obj_is_float(value))
     mp_raise_msg_varg(&mp_type_TypeError, MP_ERROR_TEXT("%%%c format: a real number is required, not %s"), type,
@@ -358,9 +375,10 @@ void rules_percent(const mp_print_t *to, mp_obj_t value, char type, int flags, b
 
 /* Implement sum(). Floats are added with Neumaier's compensated summation, as in CPython 3.12. */
 mp_obj_t rules_sum(size_t n_args, const mp_obj_t *args, mp_map_t *kwargs) {
-  mp_map_elem_t *start = mp_map_lookup(kwargs, MP_OBJ_NEW_QSTR(MP_QSTR_start), MP_MAP_LOOKUP);
-  mp_obj_t total = start ? start->value : n_args > 1 ? args[1] : MP_OBJ_NEW_SMALL_INT(0), item;
-  if (mp_obj_is_str(total)) mp_raise_TypeError(MP_ERROR_TEXT("sum() can't sum strings [use ''.join(seq) instead]"));
+  mp_obj_t total = MP_OBJ_NEW_SMALL_INT(0), item;
+  rules_arguments(n_args - 1, args + 1, kwargs, 1, (const qstr_short_t[]){MP_QSTR_start}, &total);
+  if (mp_obj_is_str_or_bytes(total) || mp_obj_is_type(total, &mp_type_bytearray))
+    mp_raise_TypeError(MP_ERROR_TEXT("sum() can't sum strings [use ''.join(seq) instead]"));
   mp_obj_iter_buf_t iter_buf;
   mp_obj_t items = mp_getiter(args[0], &iter_buf);
   double compensation = 0;
@@ -389,10 +407,10 @@ static mp_obj_t hypot_of(size_t n_args, const mp_obj_t *args) {
   bool is_nan = false;
   for (size_t i = 0; i < n_args; i++) {
     double x = fabs(mp_obj_get_float(args[i]));
-    if (isinf(x)) return mp_obj_new_float(x);
     is_nan |= isnan(x);
     if (x > largest) largest = x;
   }
+  if (isinf(largest)) return mp_obj_new_float(largest);
   if (is_nan || !largest) return mp_obj_new_float(is_nan ? NAN : 0);
   int exponent;
   frexp(largest, &exponent);

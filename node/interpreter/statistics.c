@@ -105,13 +105,15 @@ static MP_DEFINE_CONST_FUN_OBJ_2(exact_sums_obj, exact_sums);
 static mp_obj_t fsum(mp_obj_t iterable) {
   mp_obj_t data = mp_call_function_1(MP_OBJ_FROM_PTR(&mp_type_list), iterable);
   mp_obj_list_t *list = MP_OBJ_TO_PTR(data);
-  double non_finite = 0;
+  double non_finite = 0, infinities = 0;
   for (mp_obj_t *item = list->items; item < list->items + list->len; item++) {
     if (mp_obj_is_small_int(*item)) continue; /* the conversion would be exact */
     if (!mp_obj_is_float(*item)) *item = mp_obj_new_float(mp_obj_get_float(plain_number(*item)));
     double x = mp_obj_float_get(*item);
     if (!isfinite(x)) non_finite += x;
+    if (isinf(x)) infinities += x;
   }
+  if (isnan(infinities)) mp_raise_ValueError(MP_ERROR_TEXT("-inf + inf in fsum"));
   if (non_finite != 0) return mp_obj_new_float(non_finite);
   mp_obj_t *sums;
   mp_obj_get_array_fixed_n(exact_sums(data, mp_const_false), 4, &sums);

@@ -5,6 +5,7 @@
 #include "py/builtin.h"
 #include "py/objlist.h"
 #include "py/objstr.h"
+#include "py/objtuple.h"
 #include "py/runtime.h"
 #include "py/unicode.h"
 
@@ -17,6 +18,8 @@ mp_obj_t rules_case(mp_obj_t text, bool upper) {
   for (; s < end && *s < 128; s++) result.buf[result.len++] = upper ? unichar_toupper(*s) : unichar_tolower(*s);
   for (; s < end; s = utf8_next_char(s)) {
     unichar c = utf8_get_char(s);
+    if (upper ? c == 0x149 || c == 0x390 || c == 0x3b0 || c == 0x1fd2 || c - 0xfb00 < 7 : c == 0x130 || c == 0x3a3)
+      return rules_additional(upper ? MP_QSTR_upper : MP_QSTR_lower, 1, 0, &text);
     if (upper && c == 0xdf) vstr_add_str(&result, "SS"); /* German sharp s */
     else
       vstr_add_char(&result, c < 128 ? (upper ? unichar_toupper(c) : unichar_tolower(c))
@@ -43,14 +46,8 @@ mp_obj_t rules_is(bool (*kind)(unichar), mp_obj_t text) {
 /* Implement str.split() with the keyword arguments sep and maxsplit. */
 mp_obj_t rules_split(size_t n_args, const mp_obj_t *args, mp_map_t *kwargs) {
   mp_obj_t positional[3] = {args[0], mp_const_none, MP_OBJ_NEW_SMALL_INT(-1)};
-  memcpy(positional, args, (n_args < 3 ? n_args : 3) * sizeof *args);
-  for (size_t i = 0; i < kwargs->alloc; i++) {
-    if (!mp_map_slot_is_filled(kwargs, i)) continue;
-    qstr name = MP_OBJ_QSTR_VALUE(kwargs->table[i].key);
-    if (name != MP_QSTR_sep && strcmp(qstr_str(name), "maxsplit"))
-      mp_raise_TypeError(MP_ERROR_TEXT("split() takes sep and maxsplit"));
-    positional[name == MP_QSTR_sep ? 1 : 2] = kwargs->table[i].value;
-  }
+  static const qstr_short_t names[] = {MP_QSTR_sep, MP_QSTR_maxsplit};
+  rules_arguments(n_args - 1, args + 1, kwargs, 2, names, positional + 1);
   return mp_obj_str_split(3, positional);
 }
 
@@ -58,19 +55,17 @@ mp_obj_t rules_split(size_t n_args, const mp_obj_t *args, mp_map_t *kwargs) {
 mp_obj_t rules_item(mp_obj_t object, mp_obj_t dict, mp_obj_t key) {
   mp_map_elem_t *entry = mp_map_lookup(mp_obj_dict_get_map(dict), key, MP_MAP_LOOKUP);
   if (entry) return entry->value;
-  mp_obj_t call[3];
-  mp_load_method_maybe(object, qstr_from_str("__missing__"), call);
+  mp_obj_t call[2];
+  mp_load_method_maybe(MP_OBJ_FROM_PTR(mp_obj_get_type(object)), MP_QSTR___missing__, call);
   if (call[0] == MP_OBJ_NULL) mp_raise_type_arg(&mp_type_KeyError, key);
-  call[2] = key;
-  return mp_call_method_n_kw(1, 0, call);
+  return mp_call_function_2(call[0], object, key);
 }
 
-/* Return the pairs that dict() and update() iterate: items() if the object has it, as a table of rows does, or else
- * the object itself. */
+/* Return the pairs that dict() and update() iterate. An object with keys() is a mapping, such as a table of rows. */
 mp_obj_t rules_pairs(mp_obj_t items) {
-  mp_obj_t call[2];
-  mp_load_method_maybe(items, MP_QSTR_items, call);
-  return call[0] == MP_OBJ_NULL ? items : mp_call_method_n_kw(0, 0, call);
+  if (!rules_has(items, MP_QSTR_keys)) return items;
+  return rules_has(items, MP_QSTR_items) ? mp_call_function_0(mp_load_attr(items, MP_QSTR_items))
+                                         : rules_additional(MP_QSTR_items, 1, 0, &items);
 }
 
 /* Convert the result of &, | or ^ to a bool if both operands are bools. */
@@ -78,12 +73,6 @@ mp_obj_t rules_logic(mp_binary_op_t op, mp_obj_t other, mp_obj_t result) {
   bool is_logic = (op >= MP_BINARY_OP_OR && op <= MP_BINARY_OP_AND) ||
                   (op >= MP_BINARY_OP_INPLACE_OR && op <= MP_BINARY_OP_INPLACE_AND);
   return is_logic && mp_obj_is_bool(other) ? mp_obj_new_bool(mp_obj_is_true(result)) : result;
-}
-
-/* Return an indexable sequence for reversed(). Dicts and their views are converted to lists. */
-mp_obj_t rules_sequence(mp_obj_t items) {
-  bool is_dict = mp_obj_cast_to_native_base(items, MP_OBJ_FROM_PTR(&mp_type_dict)) != MP_OBJ_NULL;
-  return is_dict || mp_obj_get_type(items)->name == MP_QSTR_dict_view ? rules_list(items) : items;
 }
 
 /* Implement a[::2] = values, or del a[::2] if `values` is NULL. */
@@ -110,7 +99,11 @@ mp_obj_t rules_put_steps(mp_obj_t list, mp_obj_t slice, const mp_obj_t *values, 
 
 /* Append the types in one operand of a union to a list. Return false if it is not a type, a tuple or None. */
 static bool add_types(mp_obj_t to, mp_obj_t operand) {
-  if (mp_obj_is_type(operand, &mp_type_tuple)) return mp_binary_op(MP_BINARY_OP_INPLACE_ADD, to, operand), true;
+  if (mp_obj_is_type(operand, &mp_type_tuple)) {
+    const mp_obj_tuple_t *members = MP_OBJ_TO_PTR(operand);
+    mp_binary_op(MP_BINARY_OP_INPLACE_ADD, to, operand);
+    return members->len && mp_obj_is_type(members->items[0], &mp_type_type);
+  }
   if (operand == mp_const_none) operand = MP_OBJ_FROM_PTR(mp_obj_get_type(operand));
   if (mp_obj_is_type(operand, &mp_type_type)) mp_obj_list_append(to, operand);
   return mp_obj_is_type(operand, &mp_type_type);
@@ -125,7 +118,7 @@ mp_obj_t rules_unsupported(mp_binary_op_t op, mp_obj_t a, mp_obj_t b) {
                                        "@", "//", "/", "%", "** or pow()", "divmod()"};
   const char *a_name = mp_obj_get_type_str(a), *b_name = mp_obj_get_type_str(b);
   mp_obj_t types = mp_obj_new_list(0, NULL);
-  if (op == MP_BINARY_OP_OR && add_types(types, a) && add_types(types, b))
+  if (op == MP_BINARY_OP_OR && (a != mp_const_none || b != a) && add_types(types, a) && add_types(types, b))
     return mp_call_function_1(MP_OBJ_FROM_PTR(&mp_type_tuple), types);
   if (op <= MP_BINARY_OP_MORE_EQUAL) { /* try b > a for a < b, in case only b implements it */
     static const byte mirrored[] = {MP_BINARY_OP_MORE, MP_BINARY_OP_LESS, MP_BINARY_OP_EQUAL,

@@ -10,18 +10,19 @@ import builtins
 import collections
 import functools
 import importlib.util
-from collections.abc import Callable, Mapping, Sequence
+import operator
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import resources
 from types import ModuleType
 from typing import Any, NoReturn
 
-from agentworld.emulation import floats, sets, text, views
+from agentworld.emulation import floats, missing, sets, text, views
 from agentworld.emulation.errors import NotReproducible
 from agentworld.emulation.hashing import hash_of
 from agentworld.emulation.rewriting import compile_script
 
 _FROM_LIBRARY = {
-    "itertools": ("batched", "groupby"),
+    "itertools": ("batched",),
     "math": ("dist", "sumprod"),
     "statistics": (
         "StatisticsError", "fmean", "mean", "median", "median_high", "median_low", "mode", "multimode", "pstdev",
@@ -42,7 +43,7 @@ class OrderedDict(collections.OrderedDict[Any, Any]):
     """An ordered dict with the text form of a module, which CPython has only from 3.12 on."""
 
     def __repr__(self) -> str:
-        return f"OrderedDict({dict(self)!r})" if self else "OrderedDict()"
+        return f"{type(self).__name__}({repr(dict(self)) if self else ''})"
 
 
 def _keep_counter(operation: Callable[..., Any]) -> Callable[..., Any]:
@@ -50,7 +51,7 @@ def _keep_counter(operation: Callable[..., Any]) -> Callable[..., Any]:
 
     def apply(*operands: Any) -> Any:
         result = operation(*operands)
-        return result if result is NotImplemented else Counter(result)
+        return Counter(result) if isinstance(result, collections.Counter) else result
 
     return apply
 
@@ -58,12 +59,19 @@ def _keep_counter(operation: Callable[..., Any]) -> Callable[..., Any]:
 for _name in ("__add__", "__sub__", "__or__", "__and__", "__pos__", "__neg__"):
     setattr(Counter, _name, _keep_counter(getattr(collections.Counter, _name)))
 
+
+def _count_values(data: Iterable[Any]) -> Mapping[Any, int]:
+    return collections.Counter(iter(data))
+
+
+_ONLY_FOR_THE_BUILD = ("early_format", "early_repr", "early_str", "rest")
 _REPLACEMENTS: dict[str, Mapping[str, Any]] = {
     "collections": {"Counter": Counter, "OrderedDict": OrderedDict},
     "math": {**floats.MATH_FUNCTIONS, "fsum": floats.fsum},
 }
 _C_MODULES: dict[str, Mapping[str, Any]] = {
-    "_statistics": {"count_values": collections.Counter, "exact_sums": floats.exact_sums, "fsum": floats.fsum},
+    "_expressions": {"integer": lambda value: +operator.index(value)} | dict.fromkeys(_ONLY_FOR_THE_BUILD),
+    "_statistics": {"count_values": _count_values, "exact_sums": floats.exact_sums, "fsum": floats.fsum},
     "umath": vars(importlib.import_module("math")),
     "builtins": {},  # the additions assign names that CPython has already
 }
@@ -102,7 +110,9 @@ def create_builtins(import_local: Callable[[str], ModuleType | None]) -> dict[st
         "sum": floats.compensated_sum,
         "<by rank>": sets.call_by_rank,
         "<is_integer>": floats.with_is_integer,
+        "<member>": missing.get_member,
         "<power>": floats.power,
+        "<power with keywords>": floats.with_keywords,
         "<set>": sets.Set,
         "<set literal>": sets.create_literal,
         "<text method>": text.create_lookup(_load_text_methods),
@@ -135,8 +145,7 @@ def _load_standard_module(name: str) -> ModuleType:
 
 @functools.cache
 def _load_text_methods() -> dict[str, Callable[..., Any]]:
-    methods: dict[str, Callable[..., Any]] = _run_library_file("_additions")["METHODS"][str]
-    return methods | text.C_METHODS
+    return text.combine_methods(_run_library_file("_additions")["METHODS"])
 
 
 def _run_library_file(name: str) -> dict[str, Any]:

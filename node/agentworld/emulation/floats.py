@@ -45,7 +45,7 @@ def _create_function(name: str) -> Callable[[float], float]:
         result: float = c_function(c_name)(x)
         if math.isfinite(result):
             return result
-        return _check_unusual(result, (x,), is_overflow=abs(x) > 1)
+        return _check_unusual(result, (x,), is_overflow=abs(x) > 1 and (x > 0 or name != "lgamma"))
 
     function.__name__ = name
     return accelerate("math", functools.partial(_locate, c_name), 1)(function)
@@ -64,7 +64,7 @@ def _check_unusual(result: float, arguments: tuple[float, ...], *, is_overflow: 
 @accelerate("math", functools.partial(_locate, "pow"), 2)
 def _pow(x: float, y: float, /) -> float:
     result: float = c_function("pow")(x, y)
-    return result if math.isfinite(result) else _check_unusual(result, (x, y), is_overflow=True)
+    return result if math.isfinite(result) else _check_unusual(result, (x, y), is_overflow=x != 0)
 
 
 @accelerate("math", functools.partial(_locate, "log"), 1)
@@ -94,6 +94,11 @@ def power(base: Any, exponent: Any, modulus: Any = None, /) -> Any:
     if type(result) is complex:
         raise NotReproducible("the last digits of a complex power vary between machines; use a base of 0 or more")
     return result
+
+
+def with_keywords(function: Any) -> Any:
+    """Return what a rule names ``pow`` in a form that takes keywords, which the faster ``power`` does not."""
+    return (lambda base, exp, mod=None: power(base, exp, mod)) if function is power else function
 
 
 def with_is_integer(value: Any) -> Any:
@@ -134,11 +139,11 @@ def exact_sums(data: list[Any], with_squares: bool) -> tuple[int, int, int, bool
 
 
 def fsum(items: Iterable[Any], /) -> float:
-    """Implement ``math.fsum``. Unlike in CPython, only the result can overflow, and opposite infinities give NaN."""
+    """Implement ``math.fsum``. Unlike in CPython, only the result can overflow."""
     items = list(items)
     try:
         return math.fsum(items) + 0.0
-    except (OverflowError, ValueError):
+    except OverflowError:
         numbers = [float(item) for item in items]
     sums = exact_sums(numbers, with_squares=False)
-    return sum(number for number in numbers if not math.isfinite(number)) if sums is None else sums[0] / sums[2]
+    return math.fsum(item for item in numbers if not math.isfinite(item)) if sums is None else sums[0] / sums[2]

@@ -21,6 +21,8 @@ def hash_of(value: Any) -> int:
 
 
 def _hash_other(value: Any) -> int:
+    if isinstance(value, range):
+        value = (len(value), value.start, value.step)[: min(len(value), 2) + 1]
     method: Any = type(value).__hash__
     if method is int.__hash__:
         return int(value)

@@ -10,6 +10,7 @@ import ast
 import functools
 from types import CodeType
 
+from agentworld.emulation.missing import MISSING_MEMBERS
 from agentworld.emulation.text import C_METHODS, LIBRARY_METHODS
 from agentworld.values import alone
 
@@ -82,15 +83,25 @@ def _rewrite(node: ast.AST) -> ast.AST | None:
             new = ast.Assign([target], _call("<power>", old_value, node.value))
         case ast.Call(func=ast.Name(id="sorted" | "min" | "max"), args=[items]) if not isinstance(items, ast.Starred):
             new = ast.Call(_load("<by rank>"), [node.func, items], node.keywords)
+        case ast.Call(func=ast.Name(id="pow"), keywords=[_, *_]):
+            new = ast.Call(_call("<power with keywords>", node.func), node.args, node.keywords)
         case ast.Call(func=ast.Attribute(attr=name)) if name in _VIEW_METHODS:
             new = _call("<view>", node)
-        case ast.Attribute(attr=name, ctx=ast.Load()) if name in _VIEW_METHODS:
-            new = _call("<view method>", node)
-        case ast.Attribute(attr=name, ctx=ast.Load()) if name in _TEXT_METHODS:
-            new = _call("<text method>", node.value, ast.Constant(name))
-        case ast.Attribute(attr="is_integer", ctx=ast.Load()):
-            new = ast.Attribute(_call("<is_integer>", node.value), node.attr, ast.Load())
+        case ast.Attribute(ctx=ast.Load()):
+            new = _rewrite_attribute(node)
     return new
+
+
+def _rewrite_attribute(node: ast.Attribute) -> ast.expr | None:
+    if node.attr in _VIEW_METHODS:
+        return _call("<view method>", node)
+    if node.attr in _TEXT_METHODS:
+        return _call("<text method>", node.value, ast.Constant(node.attr))
+    if node.attr in MISSING_MEMBERS:
+        return _call("<member>", node.value, ast.Constant(node.attr))
+    if node.attr == "is_integer":
+        return ast.Attribute(_call("<is_integer>", node.value), node.attr, ast.Load())
+    return None
 
 
 def _split_target(target: ast.Name | ast.Attribute | ast.Subscript) -> tuple[ast.expr, ast.expr]:

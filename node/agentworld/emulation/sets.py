@@ -59,7 +59,7 @@ class _Ordered:
     def __iter__(self) -> Iterator[Any]:
         size = self._built_in.__len__(self)
         items = self._snapshot().table().order() if size > 1 else list(self._built_in.__iter__(self))
-        return _while_unchanged(self, items) if isinstance(self, set) else iter(items)
+        return _while_unchanged(self, items, self._removals) if isinstance(self, Set) else iter(items)
 
     def __repr__(self) -> str:
         name, items = self._built_in.__name__, ", ".join(map(repr, self))
@@ -90,7 +90,7 @@ class _Ordered:
             return self.copy()
         result = self._thaw()
         result.intersection_update(*others[others[0] is self :])
-        return result  # in a module, the intersection of frozen sets is mutable too
+        return self._same_type(result)
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
         return bool(self._built_in.isdisjoint(self, unordered(other)))
@@ -105,6 +105,8 @@ class Set(_Ordered, set[Any]):
     """The type that rules know as ``set``."""
 
     _built_in = set
+    _removals = 0
+    """Together with the size, this count tells a loop that the set has changed."""
 
     def __new__(cls, *_arguments: Any, **_keywords: Any) -> Self:  # a subclass need not call __init__
         self = set.__new__(cls)
@@ -121,12 +123,14 @@ class Set(_Ordered, set[Any]):
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         result = memo[id(self)] = Set.__new__(type(self))
         Set.update(result, [copy.deepcopy(item, memo) for item in self])
-        attributes = {name: value for name, value in vars(self).items() if name not in ("_history", "_steps")}
+        attributes = {
+            name: value for name, value in vars(self).items() if name not in ("_history", "_removals", "_steps")
+        }
         vars(result).update(copy.deepcopy(attributes, memo))
         return result
 
     def add(self, item: Any) -> None:
-        if item not in self:
+        if item not in self or isinstance(item, set):  # `in` takes a set for a frozenset, but add() does not
             set.add(self, item)
             self._steps.append((Table.add, (item,)))
 
@@ -136,7 +140,8 @@ class Set(_Ordered, set[Any]):
 
     def remove(self, item: Any) -> None:
         set.remove(self, item)
-        self._steps.append((Table.remove, (item,)))
+        self._removals += 1
+        self._steps.append((Table.remove, (frozenset(item) if isinstance(item, set) else item,)))
 
     def pop(self) -> Any:
         if not self:
@@ -146,6 +151,7 @@ class Set(_Ordered, set[Any]):
         return item
 
     def clear(self) -> None:
+        self._removals += bool(self)
         set.clear(self)
         self._history, self._steps = None, []
 
@@ -157,6 +163,7 @@ class Set(_Ordered, set[Any]):
         for other in others:
             if other is not self:
                 self._apply(set.intersection_update, Table.intersect, other)
+                self._removals += 1  # a module builds a new table, even if no item is removed
 
     def difference_update(self, *others: Iterable[Any]) -> None:
         for other in others:
@@ -164,12 +171,18 @@ class Set(_Ordered, set[Any]):
                 Set.clear(self)
             else:
                 # Only the common items are recorded, because the other set may be large and may change later.
-                common = set.intersection(self, other)
+                common = set.intersection(self, other if isinstance(other, (set, frozenset)) else tuple(other))
                 set.difference_update(self, common)
+                self._removals += bool(common)
                 self._steps.append((Table.remove, tuple(common)))
 
     def symmetric_difference_update(self, other: Iterable[Any]) -> None:
-        self._apply(set.symmetric_difference_update if isinstance(other, _Ordered) else _toggle, Table.toggle, other)
+        if other is self:
+            Set.clear(self)
+            return
+        other = other if isinstance(other, _Ordered) else Set(other)
+        self._removals += not set.isdisjoint(self, other)
+        self._apply(set.symmetric_difference_update, Table.toggle, other)
 
     def _apply(self, change: Callable[[Any, Any], None], operation: Callable[[Table, Any], None], other: Any) -> None:
         """Change the items with a method of ``set``, and record the corresponding operation of the table."""
@@ -258,14 +271,10 @@ def _rank_set(function: Any, items: _Ordered, options: dict[str, Any]) -> Any:
     return function(ordered, **options)
 
 
-def _toggle(target: set[Any], items: Iterable[Any]) -> None:
-    """Add each item that is missing, and remove each other one. In a module, a repeated item is toggled again."""
+def _while_unchanged(source: Set, items: list[Any], removals: int) -> Iterator[Any]:
     for item in items:
-        set.symmetric_difference_update(target, (item,))
-
-
-def _while_unchanged(source: set[Any], items: list[Any]) -> Iterator[Any]:
-    for item in items:
+        if len(source) != len(items) or source._removals != removals:
+            break
         yield item
-        if len(source) != len(items):
-            raise RuntimeError("Set changed size during iteration")
+    if len(source) != len(items) or source._removals != removals:
+        raise RuntimeError("Set changed size during iteration")

@@ -7,7 +7,7 @@ and white space. The two agree on printable ASCII, which therefore keeps the bui
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from agentworld.emulation.floats import c_function
@@ -56,6 +56,21 @@ LIBRARY_METHODS = (
     "title",
 )  # fmt: skip
 """The methods that ``agentworld_sandbox/library/_additions.py`` builds from those."""
+_LEFT_TO_LIBRARY = {
+    "upper": "\u0149\u0390\u03b0\u1fd2\ufb00\ufb01\ufb02\ufb03\ufb04\ufb05\ufb06",
+    "lower": "\u0130\u03a3",
+}
+"""The letters for which ``rules_case`` in node/interpreter/types.c calls the library."""
+
+
+def combine_methods(library: Mapping[Any, dict[str, Callable[..., Any]]]) -> dict[str, Callable[..., Any]]:
+    """Return all methods of ``str`` that rules have to imitate, given ``METHODS`` of the library."""
+
+    def change_case(name: str) -> Callable[[str], Any]:
+        letters = frozenset(_LEFT_TO_LIBRARY[name])
+        return lambda text: (C_METHODS if letters.isdisjoint(text) else library[None])[name](text)
+
+    return library[str] | C_METHODS | {name: change_case(name) for name in _LEFT_TO_LIBRARY}
 
 
 def create_lookup(methods: Callable[[], dict[str, Callable[..., Any]]]) -> Callable[[Any, str], Any]:

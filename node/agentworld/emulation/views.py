@@ -40,6 +40,12 @@ class _View:
     def __repr__(self) -> str:
         return repr(self._view)
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a view cannot be copied")
+
+    def isdisjoint(self, other: Any) -> bool:
+        return bool(self._view.isdisjoint(unordered(other)))
+
     def __and__(self, other: Any) -> Any:
         return Set(self) & Set(other)
 
@@ -75,9 +81,6 @@ class _TableView(_View):
 
     def __rsub__(self, other: Any) -> Any:
         return Set([item for item in other if item not in self._view])
-
-    def isdisjoint(self, other: Any) -> bool:
-        return bool(self._view.isdisjoint(unordered(other)))
 
     __rand__, __ror__, __rxor__ = __and__, _View.__or__, _View.__xor__
 

@@ -176,4 +176,4 @@ typing.NewType, typing.TypedDict, typing.runtime_checkable = _NewType, _TypedDic
 typing.TypeVar = lambda *args, **kwargs: _Anything()
 typing.assert_never = _assert_never
 typing.assert_type = typing.reveal_type = lambda value, *args: value
-builtins._typed = _typed
+builtins._agentworld_typed = _typed

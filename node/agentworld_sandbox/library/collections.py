@@ -1,21 +1,58 @@
 """A subset of Python's ``collections`` for rule scripts: namedtuple, OrderedDict, defaultdict, Counter and deque."""
 
 from _additions import METHODS
+from _expressions import integer as _integer
 from ucollections import namedtuple as _namedtuple
 
+_MISSING = object()
+_KEYWORDS = (
+    " False None True and as assert async await break class continue def del elif else except finally for from global"
+    " if import in is lambda nonlocal not or pass raise return try while with yield "
+)
 
-def namedtuple(typename, field_names, *, defaults=()):
-    names = tuple(field_names.replace(",", " ").split() if isinstance(field_names, str) else field_names)
-    cls, defaults = _namedtuple(typename, names), tuple(defaults or ())
+
+def namedtuple(typename, field_names, *, defaults=None):
+    names = field_names.replace(",", " ").split() if isinstance(field_names, str) else field_names
+    names, typename = tuple(map(str, names)), str(typename)
+    for index, name in enumerate((typename, *names)):
+        if not name.isidentifier() or f" {name} " in _KEYWORDS or (index and (name[0] == "_" or names.count(name) > 1)):
+            raise ValueError(f"{name!r} cannot be a name in a named tuple")
+    cls, defaults = _namedtuple(typename, names), () if defaults is None else tuple(defaults)
+    if len(defaults) > len(names):
+        raise TypeError("Got more default values than field names")
     field_defaults = dict(zip(names[len(names) - len(defaults) :], defaults))
+
+    def replace(_self, **changes):
+        if changes.keys() - names:
+            raise ValueError(f"Got unexpected field names: {sorted(changes.keys() - names)!r}")
+        return type(_self)(*[changes.get(name, value) for name, value in zip(names, _self)])
+
+    def make(cls, iterable):
+        items = tuple(iterable)
+        if len(items) != len(names):
+            raise TypeError(f"Expected {len(names)} arguments, got {len(items)}")
+        return cls(*items)
+
     METHODS[cls] = {
         "_asdict": lambda self: dict(zip(names, self)),
         "_field_defaults": (lambda _: field_defaults,),
         "_fields": (lambda _: names,),
-        "_make": lambda items: cls(*items),
-        "_replace": lambda self, **changes: cls(**{**dict(zip(names, self)), **changes}),
+        "_make": classmethod(make),
+        "_replace": replace,
+        "count": lambda self, item: list(self).count(item),
+        "index": lambda self, *args: list(self).index(*args),
     }
     return cls
+
+
+def _join(result, first, second):
+    """Implement ``|`` for a subclass of dict. ``result`` is an instance that takes the entries of both operands."""
+    if not isinstance(first, dict) or not isinstance(second, dict):
+        return NotImplemented
+    result.clear()
+    result.update(first)
+    result.update(second)
+    return result
 
 
 class OrderedDict(dict):
@@ -23,10 +60,27 @@ class OrderedDict(dict):
         same = dict(self) == other
         return same and (not isinstance(other, OrderedDict) or list(self) == list(other))
 
-    def __repr__(self):
-        return f"OrderedDict({dict(self)!r})" if self else "OrderedDict()"
+    def __ne__(self, other):
+        return not self == other
 
-    __str__ = __repr__
+    def __or__(self, other):
+        return _join(self.copy(), self, other)
+
+    def __ror__(self, other):
+        return _join(self.copy(), other, self)
+
+    def __repr__(self):
+        return f"{type(self).__name__}({repr(dict(self)) if self else ''})"
+
+    @classmethod
+    def fromkeys(cls, iterable, value=None):
+        return METHODS[None]["fromkeys"](cls, iterable, value)
+
+    def pop(self, key, default=_MISSING):
+        return default if key not in self and default is not _MISSING else super().pop(key)
+
+    def setdefault(self, key, default=None):
+        return super().setdefault(key, default)
 
     def copy(self):
         return type(self)(self)
@@ -35,10 +89,13 @@ class OrderedDict(dict):
         return self.copy()
 
     def popitem(self, last=True):
-        key = next(reversed(self) if last else iter(self))
-        return key, self.pop(key)
+        for key in reversed(self) if last else self:
+            return key, self.pop(key)
+        raise KeyError("dictionary is empty")
 
     def move_to_end(self, key, last=True):
+        if key in self and key == next(reversed(self) if last else iter(self)):
+            return
         others = [] if last else [(name, value) for name, value in self.items() if name != key]
         for name, value in [(key, self.pop(key)), *others]:
             self.pop(name, None)
@@ -46,10 +103,12 @@ class OrderedDict(dict):
 
 
 class defaultdict(dict):
-    def __init__(self, default_factory=None, *args, **kwargs):
+    def __init__(_self, _factory=None, *args, **kwargs):  # the keywords are keys, and can be any usual name
+        if _factory is not None and not callable(_factory):
+            raise TypeError("first argument must be callable or None")
         super().__init__()
-        self.update(*args, **kwargs)
-        self.default_factory = default_factory
+        super().update(*args, **kwargs)
+        _self.default_factory = _factory
 
     def __missing__(self, key):
         if self.default_factory is None:
@@ -58,9 +117,13 @@ class defaultdict(dict):
         return value
 
     def __repr__(self):
-        return f"defaultdict({self.default_factory!r}, {dict(self)!r})"
+        return f"{type(self).__name__}({self.default_factory!r}, {dict(self)!r})"
 
-    __str__ = __repr__
+    def __or__(self, other):
+        return _join(self.copy(), self, other)
+
+    def __ror__(self, other):
+        return _join(self.copy(), other, self)
 
     def copy(self):
         return type(self)(self.default_factory, self)
@@ -69,67 +132,120 @@ class defaultdict(dict):
         return self.copy()
 
 
+def _add(left, right):
+    return left + right
+
+
+def _subtract(left, right):
+    return left - right
+
+
+def _combination(combine):
+    """Return an operator that combines the counts of two counters, and keeps only the positive results."""
+
+    def method(self, other):
+        if not isinstance(other, Counter):
+            return dict(self) | other if combine is max and isinstance(other, dict) else NotImplemented
+        return _positive({key: combine(self[key], other[key]) for key in [*self, *other]})
+
+    return method
+
+
+def _in_place(combine):
+    def method(self, other):
+        for key, count in [(key, other[key]) for key in self] if combine is min else other.items():
+            count = combine(self[key], count)
+            if key in self or count > 0:
+                self[key] = count
+        for key in [key for key, count in self.items() if not count > 0]:
+            del self[key]
+        return self
+
+    return method
+
+
+def _inclusion(test):
+    def method(self, other):
+        if not isinstance(other, Counter):
+            return NotImplemented
+        return test([(self[key], other[key]) for key in [*self, *other]])
+
+    return method
+
+
+def _is_within(pairs):
+    return all([left <= right for left, right in pairs])
+
+
+def _contains(pairs):
+    return all([left >= right for left, right in pairs])
+
+
 class Counter(dict):
-    def __init__(self, items=(), **kwargs):
+    def __init__(_self, _items=None, **kwargs):
         super().__init__()
-        self.update(items, **kwargs)
+        _self.update(_items, **kwargs)
 
     def __missing__(self, key):
         return 0
 
     def __delitem__(self, key):
-        self.pop(key, None)
+        if key in self:
+            self.pop(key)
 
     def __repr__(self):
-        return f"Counter({dict(self.most_common())!r})" if self else "Counter()"
-
-    __str__ = __repr__
+        try:
+            counts = dict(self.most_common())
+        except TypeError:  # the counts have no order
+            counts = dict(self)
+        return f"{type(self).__name__}({repr(counts) if self else ''})"
 
     def __eq__(self, other):
         if not isinstance(other, Counter):
             return dict(self) == other
         return all([self[key] == other[key] for key in [*self, *other]])
 
+    def __ne__(self, other):
+        return not self == other
+
+    @classmethod
+    def fromkeys(cls, iterable, v=None):
+        raise NotImplementedError("Counter.fromkeys() is undefined.  Use Counter(iterable) instead.")
+
     def copy(self):
-        return Counter(self)
+        return type(self)(self)
 
     def __copy__(self):
         return self.copy()
 
-    def update(self, items=(), **kwargs):
-        for key, count in _count_pairs(items, kwargs):
-            self[key] = self.get(key, 0) + count
+    def update(_self, _items=None, **kwargs):
+        for counts in (_items, kwargs):
+            if isinstance(counts, dict) and not _self:
+                super().update(counts)
+            else:
+                for key, count in _count_pairs(counts):
+                    _self[key] = count + _self.get(key, 0)
 
-    def subtract(self, items=(), **kwargs):
-        for key, count in _count_pairs(items, kwargs):
-            self[key] = self.get(key, 0) - count
+    def subtract(_self, _items=None, **kwargs):
+        for counts in (_items, kwargs):
+            for key, count in _count_pairs(counts):
+                _self[key] = _self.get(key, 0) - count
 
     def elements(self):
-        for key, count in self.items():
-            for _ in range(count):
-                yield key
+        return (key for key, count in self.items() for _ in range(count))
 
     def most_common(self, n=None):
-        return sorted(self.items(), key=lambda item: item[1], reverse=True)[: n if n is None else max(n, 0)]
+        return sorted(self.items(), key=lambda item: item[1], reverse=True)[: n if n is None else max(_integer(n), 0)]
 
     def total(self):
         return sum(self.values())
 
-    def _combine(self, other, operation):
-        """Combine the counts of two counters with a function, and keep only the positive results."""
-        return _positive({key: operation(self[key], other[key]) for key in [*self, *other]})
-
-    def __add__(self, other):
-        return self._combine(other, lambda left, right: left + right)
-
-    def __sub__(self, other):
-        return self._combine(other, lambda left, right: left - right)
-
-    def __or__(self, other):
-        return self._combine(other, max)
-
-    def __and__(self, other):
-        return self._combine(other, min)
+    __add__, __iadd__ = _combination(_add), _in_place(_add)
+    __sub__, __isub__ = _combination(_subtract), _in_place(_subtract)
+    __or__, __ior__ = _combination(max), _in_place(max)
+    __and__, __iand__ = _combination(min), _in_place(min)
+    __le__, __lt__ = _inclusion(_is_within), _inclusion(lambda pairs: _is_within(pairs) and not _contains(pairs))
+    __ge__, __gt__ = _inclusion(_contains), _inclusion(lambda pairs: _contains(pairs) and not _is_within(pairs))
 
     def __pos__(self):
         return _positive(self)
@@ -138,64 +254,82 @@ class Counter(dict):
         return _positive({key: -count for key, count in self.items()})
 
 
-def _count_pairs(items, kwargs):
-    """Return ``(key, count)`` pairs for the arguments of ``Counter.update``: a dict or an iterable, and keywords."""
-    return [*(items.items() if isinstance(items, dict) else [(item, 1) for item in items]), *kwargs.items()]
+def _count_pairs(items):
+    """Return ``(key, count)`` pairs for a dict, an iterable or None."""
+    return items.items() if isinstance(items, dict) else () if items is None else [(item, 1) for item in items]
 
 
 def _positive(counts):
     return Counter({key: count for key, count in counts.items() if count > 0})
 
 
+def _comparison(compare):
+    return lambda self, other: compare(self._items, other._items) if isinstance(other, deque) else NotImplemented
+
+
 class deque:
-    """A deque backed by a list, so operations at the left end take linear time."""
+    """A deque backed by a list, so operations at the left end take linear time.
+
+    The iterators share the object in ``_version``, and every change of the positions removes it.
+    """
     def __init__(self, iterable=(), maxlen=None):
-        if maxlen is not None and maxlen < 0:
+        if maxlen is not None and (maxlen := _integer(maxlen)) < 0:
             raise ValueError("maxlen must be non-negative")
-        self.maxlen = maxlen
-        self._items = []
+        self.maxlen, self._items, self._version = maxlen, [], None
         self.extend(iterable)
 
     def append(self, item):
+        self._version = None
         self._items.append(item)
         if self.maxlen is not None and len(self._items) > self.maxlen:
             self._items.pop(0)
 
     def appendleft(self, item):
+        self._version = None
         self._items.insert(0, item)
         if self.maxlen is not None and len(self._items) > self.maxlen:
             self._items.pop()
 
     def extend(self, items):
-        self._items.extend(list(items))
-        if self.maxlen is not None:
-            del self._items[: max(len(self._items) - self.maxlen, 0)]
+        if (items := list(items)) and self.maxlen != 0:
+            self._version = None
+            self._items.extend(items)
+            if self.maxlen is not None:
+                del self._items[: -self.maxlen]
 
     def extendleft(self, items):
         for item in list(items):
-            self.appendleft(item)
+            deque.appendleft(self, item)
 
     def pop(self):
-        return self._items.pop()
+        item, self._version = self._items.pop(), None
+        return item
 
     def popleft(self):
-        return self._items.pop(0)
+        item, self._version = self._items.pop(0), None
+        return item
 
-    def rotate(self, n=1):
-        if self._items:
-            n %= len(self._items)
-            self._items = self._items[len(self._items) - n :] + self._items[: len(self._items) - n]
+    def rotate(self, steps=1):
+        n, size = _integer(steps), len(self._items)
+        if size > 1:
+            self._items, self._version = self._items[size - n % size :] + self._items[: size - n % size], None
 
     def insert(self, place, item):
+        place = _integer(place)
         if len(self._items) == self.maxlen:
             raise IndexError("deque already at its maximum size")
         self._items.insert(place, item)
+        self._version = None
 
     def clear(self):
-        self._items.clear()
+        if self._items:
+            self._items, self._version = [], None
 
     def copy(self):
-        return type(self)(self._items, self.maxlen)
+        return type(self)(self._items) if self.maxlen is None else type(self)(self._items, self.maxlen)
+
+    def __copy__(self):
+        return self.copy()
 
     def count(self, item):
         return self._items.count(item)
@@ -205,6 +339,7 @@ class deque:
 
     def remove(self, item):
         self._items.remove(item)
+        self._version = None
 
     def reverse(self):
         self._items.reverse()
@@ -213,45 +348,60 @@ class deque:
         return len(self._items)
 
     def __iter__(self):
-        return iter(self._items)
+        self._version = self._version or object()
+        return self._iterate(self._items, len(self._items), self._version, True)
 
     def __reversed__(self):
-        return reversed(self._items)
+        self._version = self._version or object()
+        return self._iterate(reversed(self._items), len(self._items), self._version, False)
+
+    def _iterate(self, items, left, version, checks_at_end):
+        if self._version is version:
+            for item in items:
+                yield item
+                left -= 1
+                if self._version is not version:
+                    break
+        if self._version is not version and (left or checks_at_end):
+            raise RuntimeError("deque mutated during iteration")
 
     def __contains__(self, item):
         return item in self._items
 
     def __getitem__(self, index):
-        return self._items[_check_index(index)]
+        return self._items[_integer(index)]
 
     def __setitem__(self, index, item):
-        self._items[_check_index(index)] = item
+        self._items[_integer(index)] = item
 
     def __delitem__(self, index):
-        del self._items[_check_index(index)]
+        del self._items[_integer(index)]
+        self._version = None
 
     def __add__(self, other):
-        return type(self)(self._items + other._items, self.maxlen)
+        return self.copy().__iadd__(other) if isinstance(other, deque) else NotImplemented
 
     def __iadd__(self, items):
         self.extend(items)
         return self
 
     def __mul__(self, times):
-        return type(self)(self._items * times, self.maxlen)
+        return self.copy().__imul__(times)
 
-    def __eq__(self, other):
-        return isinstance(other, deque) and self._items == other._items
+    __rmul__ = __mul__
 
-    def __lt__(self, other):
-        return self._items < other._items
+    def __imul__(self, times):
+        if _integer(times) < 1:
+            self.clear()
+        if self.maxlen is not None and self._items:
+            times = min(times, -(-self.maxlen // len(self._items)))
+        return self.__iadd__(self._items * (times - 1))
+
+    __eq__ = _comparison(lambda left, right: left == right)
+    __lt__ = _comparison(lambda left, right: left < right)
+    __le__ = _comparison(lambda left, right: left <= right)
+    __gt__ = _comparison(lambda left, right: left > right)
+    __ge__ = _comparison(lambda left, right: left >= right)
 
     def __repr__(self):
-        return f"deque({self._items!r})" if self.maxlen is None else f"deque({self._items!r}, maxlen={self.maxlen})"
-
-
-def _check_index(index):
-    """Return an index unchanged. Raises TypeError for a slice, which a deque does not support."""
-    if not isinstance(index, int):
-        raise TypeError("sequence index must be integer, not 'slice'")
-    return index
+        return f"{type(self).__name__}({self._items!r}{'' if self.maxlen is None else ', maxlen=' + str(self.maxlen)})"

@@ -1,6 +1,6 @@
 """Python's ``copy`` for rule scripts: shallow and deep copies."""
 
-_IMMUTABLE_TYPES = (int, float, str, bytes, bool, type(None), type, type(len), type(lambda: 0), range)
+_IMMUTABLE_TYPES = (int, float, complex, str, bytes, bool, type(None), type, type(len), type(lambda: 0), range)
 
 
 def copy(value):
@@ -43,6 +43,9 @@ def _reconstruct(value, copy_part, memo):
     The new object is entered into ``memo`` first, because its parts may refer back to it.
     """
     containers, cls = (list, dict, set), type(value)
+    for name in () if cls in containers else ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"):
+        if hasattr(cls, name):
+            raise TypeError(f"copy does not call {name} in rules; define __copy__ and __deepcopy__")
     new = cls() if cls in containers else object.__new__(cls)
     memo[id(value)] = new, value
     if isinstance(value, containers):

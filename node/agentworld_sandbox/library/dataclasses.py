@@ -24,7 +24,8 @@ class Field:
     def __init__(self, default, default_factory, init, repr, hash, compare, metadata, kw_only):
         self.name = ""
         self.default, self.default_factory, self.init, self.repr = default, default_factory, init, repr
-        self.hash, self.compare, self.metadata, self.kw_only = hash, compare, metadata or {}, kw_only
+        self.hash, self.compare, self.kw_only = hash, compare, kw_only
+        self.metadata = {} if metadata is None else metadata
         self.is_init_var = False
 
 
@@ -34,6 +35,8 @@ def field(
 ):  # fmt: skip
     if default is not MISSING and default_factory is not MISSING:
         raise ValueError("cannot specify both default and default_factory")
+    if metadata is not None and not hasattr(metadata, "keys"):
+        raise TypeError("metadata must be a mapping")
     return Field(default, default_factory, init, repr, hash, compare, metadata, kw_only)
 
 
@@ -45,12 +48,16 @@ def _collect_fields(cls, kw_only):
     namespace = cls.__dict__
     for name in namespace.get("__annotations__", ()):
         if name == "*":
+            if namespace["__annotations__"].count(name) > 1:
+                raise TypeError("KW_ONLY has already been specified")
             kw_only = True
             continue
         is_init_var, name = name[0] == "!", name.lstrip("!")
-        default = namespace.get(name, MISSING)
+        default = getattr(cls, name, MISSING)
         spec = default if isinstance(default, Field) else field(default=default)
-        if isinstance(spec.default, (list, dict, set)):
+        if is_init_var and spec.default_factory is not MISSING:
+            raise TypeError(f"field {name} cannot have a default factory")
+        if not is_init_var and _is_unhashable(spec.default):
             kind = type(spec.default)
             raise ValueError(f"mutable default {kind} for field {name} is not allowed: use default_factory")
         spec.name, spec.is_init_var = name, is_init_var
@@ -60,7 +67,18 @@ def _collect_fields(cls, kw_only):
             setattr(cls, name, spec.default)
         elif name in namespace:
             delattr(cls, name)
+    for name, value in cls.__dict__.items():
+        if isinstance(value, Field):
+            raise TypeError(f"{name!r} is a field but has no type annotation")
     return by_name
+
+
+def _is_unhashable(value):
+    try:
+        hash(value)
+    except TypeError:
+        return not isinstance(value, tuple)
+    return False
 
 
 def dataclass(
@@ -69,11 +87,18 @@ def dataclass(
 ):  # fmt: skip
     if cls is None:
         return lambda target: dataclass(
-            target, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only
-        )
+            target, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only,
+            slots=slots
+        )  # fmt: skip
     if order and not eq:
         raise ValueError("eq must be true if order is true")
     namespace, all_fields = cls.__dict__, _collect_fields(cls, kw_only)
+    if any([getattr(base, "_is_frozen", frozen) != frozen for base in cls.__bases__]):
+        raise TypeError("a dataclass must be frozen exactly if its base is")
+    generated = {"__setattr__": frozen, "__delattr__": frozen, "__hash__": unsafe_hash, "__slots__": slots}
+    for name, is_generated in generated.items():
+        if is_generated and name in namespace:
+            raise TypeError(f"Cannot overwrite attribute {name} in class {cls.__name__}")
     fields = [spec for spec in all_fields.values() if not spec.is_init_var]
     positional = [spec.name for spec in all_fields.values() if spec.init and not spec.kw_only]
     last_default = ""
@@ -81,11 +106,11 @@ def dataclass(
         spec = all_fields[name]
         if spec.default is not MISSING or spec.default_factory is not MISSING:
             last_default = name
-        elif last_default:
+        elif last_default and init:
             raise TypeError(f"non-default argument '{name}' follows default argument '{last_default}'")
     compared = [spec.name for spec in fields if spec.compare]
 
-    def initialize(self, *args, **kwargs):
+    def __init__(_self, *args, **kwargs):
         if len(args) > len(positional):
             raise TypeError(f"{cls.__name__}() takes {len(positional)} values by their places, not {len(args)}")
         values, init_vars = dict(zip(positional, args)), []
@@ -98,7 +123,7 @@ def dataclass(
                 value = values[name]
             elif spec.default_factory is not MISSING:
                 value = spec.default_factory()
-            elif spec.default is not MISSING:
+            elif spec.default is not MISSING and spec.init:
                 value = spec.default
             elif spec.init:
                 raise TypeError(f"{cls.__name__}() missing a value for '{name}'")
@@ -106,17 +131,21 @@ def dataclass(
                 continue
             if spec.is_init_var:
                 init_vars.append(value)
+            elif frozen:
+                object.__setattr__(_self, name, value)
             else:
-                object.__setattr__(self, name, value)
-        if hasattr(self, "__post_init__"):
-            self.__post_init__(*init_vars)
+                setattr(_self, name, value)
+        if hasattr(_self, "__post_init__"):
+            _self.__post_init__(*init_vars)
 
     def as_text(self):
         parts = [f"{spec.name}={getattr(self, spec.name)!r}" for spec in fields if spec.repr]
-        return type(self).__name__ + "(" + ", ".join(parts) + ")"
+        return type(self).__dict__.get("__qualname__", type(self).__name__) + "(" + ", ".join(parts) + ")"
 
-    def reject_change(self, name, value=None):
-        raise FrozenInstanceError(f"cannot assign to field '{name}'")
+    def reject_change(self, name, *value):
+        if type(self) is cls or name in all_fields:
+            raise FrozenInstanceError(f"cannot assign to field '{name}'")
+        object.__setattr__(self, name, *value) if value else object.__delattr__(self, name)
 
     def comparison_key(self):
         return tuple([getattr(self, name) for name in compared])
@@ -132,10 +161,10 @@ def dataclass(
             raise TypeError(f"Cannot overwrite attribute {name} in class {cls.__name__}")
         setattr(cls, name, method)
 
-    cls._all_fields = all_fields
+    cls._all_fields, cls._is_frozen = all_fields, frozen
     cls.__dataclass_fields__ = {spec.name: spec for spec in fields}
-    if init:
-        cls.__init__ = initialize
+    if init and "__init__" not in namespace:
+        cls.__init__ = __init__
     if repr and "__repr__" not in namespace:
         cls.__repr__ = as_text
     if eq and "__eq__" not in namespace:
@@ -145,6 +174,8 @@ def dataclass(
         cls.__hash__ = lambda self: hash(tuple([getattr(self, name) for name in hashed]))
     elif eq and "__hash__" not in namespace:
         cls.__hash__ = None
+    if slots:
+        cls.__slots__ = tuple([spec.name for spec in fields])
     if frozen:
         cls.__setattr__ = cls.__delattr__ = reject_change
     if order:
@@ -156,7 +187,7 @@ def dataclass(
 
 
 def is_dataclass(obj):
-    return hasattr(obj, "__dataclass_fields__")
+    return hasattr(obj if isinstance(obj, type) else type(obj), "__dataclass_fields__")
 
 
 def fields(class_or_instance):
@@ -174,23 +205,30 @@ def _convert(value, factory):
     if isinstance(value, (list, tuple)):
         return type(value)([_convert(item, factory) for item in value])
     if isinstance(value, dict):
-        return {_convert(key, factory): _convert(item, factory) for key, item in value.items()}
+        pairs = {_convert(key, factory): _convert(item, factory) for key, item in value.items()}
+        return type(value)(value.default_factory, pairs) if hasattr(value, "default_factory") else type(value)(pairs)
     return copy.deepcopy(value)
 
 
+def _check_instance(obj):
+    if isinstance(obj, type) or not is_dataclass(obj):
+        raise TypeError("must be called with an instance of a dataclass")
+    return obj
+
+
 def asdict(obj, *, dict_factory=dict):
-    if isinstance(obj, type):
-        raise TypeError("asdict() should be called on dataclass instances")
-    return _convert(obj, dict_factory)
+    return _convert(_check_instance(obj), dict_factory)
 
 
 def astuple(obj, *, tuple_factory=tuple):
-    return _convert(obj, lambda pairs: tuple_factory([value for _, value in pairs]))
+    return _convert(_check_instance(obj), lambda pairs: tuple_factory([value for _, value in pairs]))
 
 
-def replace(obj, **changes):
-    values = {spec.name: getattr(obj, spec.name) for spec in fields(obj) if spec.init}
-    for spec in fields(obj):
-        if not spec.init and spec.name in changes:
-            raise TypeError(f"field {spec.name} is declared with init=False, it cannot be specified with replace()")
-    return type(obj)(**{**values, **changes})
+def replace(_obj, **changes):
+    values = {spec.name: getattr(_obj, spec.name) for spec in fields(_check_instance(_obj)) if spec.init}
+    for name, spec in _obj._all_fields.items():
+        if name in changes and not spec.init:
+            raise ValueError(f"field {name} is declared with init=False, it cannot be specified with replace()")
+        if name not in changes and spec.is_init_var and spec.default is MISSING:
+            raise ValueError(f"InitVar {name!r} must be specified with replace()")
+    return type(_obj)(**{**values, **changes})

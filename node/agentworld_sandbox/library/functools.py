@@ -13,15 +13,27 @@ def reduce(function, items, initial=_MISSING):
     return value
 
 
+def _check_callable(function):
+    if not callable(function):
+        raise TypeError("the first argument must be callable")
+    return function
+
+
 class partial:
-    def __init__(self, func, *args, **keywords):
-        self.func, self.args, self.keywords = func, args, keywords
+    def __init__(_self, _function, *args, **keywords):  # the keywords can be any usual name
+        if type(_check_callable(_function)) is partial:
+            _function, args, keywords = _function.func, _function.args + args, _function.keywords | keywords
+        _self.func, _self.args, _self.keywords = _function, args, keywords
 
-    def __call__(self, *args, **kwargs):
-        return self.func(*self.args, *args, **{**self.keywords, **kwargs})
+    def __call__(_self, *args, **kwargs):
+        return _self.func(*(_self.args + args), **(_self.keywords | kwargs))
+
+    def __repr__(self):
+        named = [f"{name}={value!r}" for name, value in self.keywords.items()]
+        return f"functools.partial({', '.join([repr(self.func), *map(repr, self.args), *named])})"
 
 
-def wraps(_):
+def wraps(wrapped, assigned=(), updated=()):
     """Return a decorator that does nothing, because MicroPython cannot set the attributes of a function."""
     return lambda function: function
 
@@ -32,11 +44,15 @@ def lru_cache(maxsize=128, typed=False):
     No size limit is needed: the interpreter's memory is reset after each action or event, which discards the entries
     that the rules have added.
     """
-    return cache(maxsize) if callable(maxsize) else cache
+    if callable(maxsize) and isinstance(typed, bool):
+        return cache(maxsize)
+    if maxsize is not None and not isinstance(maxsize, int):
+        raise TypeError("Expected first argument to be an integer, a callable, or None")
+    return cache
 
 
 def cache(function):
-    results = {}
+    function, results = _check_callable(function), {}
 
     def call(*args, **kwargs):
         key = (args, tuple(kwargs.items())) if kwargs else args
@@ -48,48 +64,54 @@ def cache(function):
 
 
 class cached_property:
-    def __init__(self, function):
-        self._function = function
-        self._name = function.__name__
+    def __init__(self, func):
+        self.func = func
 
     def __get__(self, instance, _):
         if instance is None:
             return self
-        value = self._function(instance)
-        setattr(instance, self._name, value)
+        value = instance.__dict__[self.func.__name__] = self.func(instance)
         return value
 
 
 def total_ordering(cls):
-    namespace = cls.__dict__
-    if "__lt__" in namespace:
-        less = cls.__lt__
-    elif "__gt__" in namespace:
-        less = lambda self, other: not self > other and self != other
-    elif "__le__" in namespace:
-        less = lambda self, other: self <= other and self != other
-    else:
-        less = lambda self, other: not self >= other
-    for name, compare in (
-        ("__lt__", less),
-        ("__gt__", lambda self, other: not less(self, other) and self != other),
-        ("__le__", lambda self, other: less(self, other) or self == other),
-        ("__ge__", lambda self, other: not less(self, other)),
-    ):
-        if name not in namespace:
-            setattr(cls, name, compare)
+    names = ("__lt__", "__le__", "__gt__", "__ge__")
+    given = [name for name in names if hasattr(cls, name)]
+    if not given:
+        raise ValueError("must define at least one ordering operation: < > <= >=")
+
+    def derive(name):
+        is_opposite, includes_equal = name[2] != given[0][2], name[3] == "e"
+
+        def compare(self, other):
+            result = getattr(type(self), given[0])(self, other)
+            if result is NotImplemented:
+                return result
+            result = not result if is_opposite else result
+            if is_opposite and name[3] != given[0][3]:  # as >= is to <
+                return result
+            return (result or self == other) if includes_equal else (result and self != other)
+
+        return compare
+
+    for name in names:
+        if name not in given:
+            setattr(cls, name, derive(name))
     return cls
 
 
-def cmp_to_key(compare):
+def cmp_to_key(mycmp):
+    def comparison(test):
+        return lambda self, other: test(mycmp(self.obj, other.obj))
+
     class Key:
-        def __init__(self, value):
-            self.value = value
+        def __init__(self, obj):
+            self.obj = obj
 
         def __lt__(self, other):
-            return compare(self.value, other.value) < 0
+            return mycmp(self.obj, other.obj) < 0
 
-        def __eq__(self, other):
-            return compare(self.value, other.value) == 0
+        __le__, __eq__ = comparison(lambda order: order <= 0), comparison(lambda order: order == 0)
+        __ge__, __gt__ = comparison(lambda order: order >= 0), comparison(lambda order: order > 0)
 
     return Key

@@ -3,15 +3,20 @@
 Items move exactly as in CPython, so a heap that is stored in the state is the same list in a native run.
 """
 
+from _expressions import integer as _integer
 from _heapq import heapify, heappop, heappush, heappushpop, heapreplace
 
 
 def nsmallest(n, iterable, key=None):
-    return sorted(iterable, key=key)[: max(n, 0)]
+    return _first(n, iter(iterable), key, False)
 
 
 def nlargest(n, iterable, key=None):
-    return sorted(iterable, key=key, reverse=True)[: max(n, 0)]
+    return _first(n, iter(iterable), key, True)
+
+
+def _first(n, items, key, reverse):
+    return sorted(items, key=key, reverse=reverse)[:n] if _integer(n) > 0 else []
 
 
 def merge(*iterables, key=None, reverse=False):

@@ -1,7 +1,12 @@
 """Python's ``itertools`` for rule scripts.
 
-Unlike in CPython, ``cycle`` reads its whole input first, and ``groupby`` each whole group.
+A function checks its arguments and takes their iterators when it is called, as in CPython. A generator would do that
+only at its first item.
 """
+
+from _expressions import integer as _integer
+
+_MISSING = object()
 
 
 class chain:
@@ -10,35 +15,65 @@ class chain:
 
     @staticmethod
     def from_iterable(iterables):
-        for items in iterables:
-            yield from items
+        return (item for items in iterables for item in items)
 
 
-def count(start=0, step=1):
-    while True:
-        yield start
-        start += step
+class count:
+    def __init__(self, start=0, step=1):
+        if not isinstance(start, (int, float, complex)) or not isinstance(step, (int, float, complex)):
+            raise TypeError("a number is required")
+        self._next, self._step = +start if isinstance(step, int) and step == 1 else start, step
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        number = self._next
+        self._next = number + self._step
+        return number
+
+    def __repr__(self):
+        is_default = isinstance(self._step, int) and self._step == 1
+        return f"count({self._next!r})" if is_default else f"count({self._next!r}, {self._step!r})"
+
+
+class repeat:
+    def __init__(self, object, times=_MISSING):
+        self._item, self._left = object, None if times is _MISSING else max(_integer(times), 0)
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if self._left == 0:
+            raise StopIteration
+        self._left = self._left and self._left - 1
+        return self._item
+
+    def __repr__(self):
+        return f"repeat({self._item!r})" if self._left is None else f"repeat({self._item!r}, {self._left})"
 
 
 def cycle(items):
-    items = list(items)
-    while items:
-        yield from items
+    return _cycle(iter(items))
 
 
-def repeat(item, times=None):
-    while times is None or times > 0:
+def _cycle(items):
+    seen = []
+    for item in items:
+        seen.append(item)
         yield item
-        times = None if times is None else times - 1
+    while seen:
+        yield from seen
 
 
 def islice(items, *bounds):
+    if not 1 <= len(bounds) <= 3:
+        raise TypeError("islice() takes one to three bounds")
     start, stop, step = (0, bounds[0], 1) if len(bounds) == 1 else (bounds + (None,))[:3]
-    start = start or 0
-    step = 1 if step is None else step
-    if start < 0 or step < 1 or (stop is not None and stop < 0):
-        raise ValueError("islice() takes no negative numbers")
-    return _islice(iter(items), start, stop, step)
+    if step == 0 or not all([bound is None or (isinstance(bound, int) and bound >= 0) for bound in bounds]):
+        raise ValueError("the bounds of islice() must be None or integers, and not negative")
+    return _islice(iter(items), start or 0, stop if stop is None else max(stop, start or 0), step or 1)
 
 
 def _islice(items, start, stop, step):
@@ -54,6 +89,10 @@ def _islice(items, start, stop, step):
 
 
 def takewhile(wanted, items):
+    return _takewhile(wanted, iter(items))
+
+
+def _takewhile(wanted, items):
     for item in items:
         if not wanted(item):
             return
@@ -61,17 +100,19 @@ def takewhile(wanted, items):
 
 
 def dropwhile(unwanted, items):
-    items = iter(items)
+    return _dropwhile(unwanted, iter(items))
+
+
+def _dropwhile(unwanted, items):
     for item in items:
         if not unwanted(item):
             yield item
-            yield from items
+            for item in items:
+                yield item
 
 
 def filterfalse(unwanted, items):
-    for item in items:
-        if not (item if unwanted is None else unwanted(item)):
-            yield item
+    return (item for item in items if not (item if unwanted is None else unwanted(item)))
 
 
 def compress(data, selectors):
@@ -82,7 +123,11 @@ def starmap(function, items):
     return (function(*given) for given in items)
 
 
-def accumulate(items, func=None, *, initial=None):
+def accumulate(iterable, func=None, *, initial=None):
+    return _accumulate(iter(iterable), func, initial)
+
+
+def _accumulate(items, func, initial):
     total, is_first = initial, initial is None
     if not is_first:
         yield total
@@ -98,7 +143,10 @@ def accumulate(items, func=None, *, initial=None):
 
 
 def pairwise(items):
-    items = iter(items)
+    return _pairwise(iter(items))
+
+
+def _pairwise(items):
     for before in items:
         for item in items:
             yield before, item
@@ -106,9 +154,12 @@ def pairwise(items):
 
 
 def batched(items, n, *, strict=False):
-    if n < 1:
+    if _integer(n) < 1:
         raise ValueError("n must be at least one")
-    items = iter(items)
+    return _batched(iter(items), n, strict)
+
+
+def _batched(items, n, strict):
     while batch := tuple(islice(items, n)):
         if strict and len(batch) < n:
             raise ValueError("batched(): incomplete batch")
@@ -116,6 +167,8 @@ def batched(items, n, *, strict=False):
 
 
 def tee(items, n=2):
+    if not _check_size(n):
+        return ()
     items, buffer = iter(items), []
 
     def reader():
@@ -134,33 +187,64 @@ def tee(items, n=2):
 
 
 def zip_longest(*iterables, fillvalue=None):
-    iterables, exhausted = [iter(items) for items in iterables], object()
+    return _zip_longest([iter(items) for items in iterables], fillvalue)
+
+
+def _zip_longest(iterators, fillvalue):
     while True:
-        row = [next(items, exhausted) for items in iterables]
-        if all([item is exhausted for item in row]):
+        row = [items if items is _MISSING else next(items, _MISSING) for items in iterators]
+        iterators = [item if item is _MISSING else items for item, items in zip(row, iterators)]
+        if all([item is _MISSING for item in row]):
             return
-        yield tuple([fillvalue if item is exhausted else item for item in row])
+        yield tuple([fillvalue if item is _MISSING else item for item in row])
 
 
-def groupby(items, key=None):
-    group, group_key = [], None
-    for item in items:
-        item_key = item if key is None else key(item)
-        if group and item_key != group_key:
-            yield group_key, iter(group)
-            group = []
-        if not group:
-            group_key = item_key
-        group.append(item)
-    if group:
-        yield group_key, iter(group)
+def groupby(iterable, key=None):
+    return _groupby(((item if key is None else key(item), item) for item in iterable))
+
+
+def _groupby(pairs):
+    """Yield the groups of ``(key, item)`` pairs. All groups share the pairs, so a group ends when the next begins."""
+    waiting, current = None, None
+
+    def has_pair():
+        nonlocal waiting
+        waiting = waiting or next(pairs, None)
+        return waiting
+
+    def read(group):
+        nonlocal waiting
+        while current is group and has_pair() and waiting[0] in group:
+            item, waiting = waiting[1], None
+            yield item
+
+    group = []
+    while has_pair():
+        if waiting[0] in group:
+            waiting = None
+        else:
+            current = group = [waiting[0]]
+            yield group[0], read(group)
+            current = None
 
 
 def product(*iterables, repeat=1):
-    rows = [()]
-    for items in [tuple(items) for items in iterables] * repeat:
-        rows = [row + (item,) for row in rows for item in items]
-    yield from rows
+    return _product([tuple(items) for items in iterables] * repeat if _check_size(repeat) else [])
+
+
+def _product(pools):
+    if not pools:
+        yield ()
+        return
+    for head in _product(pools[:-1]):
+        for item in pools[-1]:
+            yield head + (item,)
+
+
+def _check_size(size):
+    if _integer(size) < 0:
+        raise ValueError("the size must be non-negative")
+    return size
 
 
 def _choices(items, size, remaining):
@@ -176,14 +260,15 @@ def _choices(items, size, remaining):
             yield (item,) + tail
 
 
-def permutations(items, r=None):
-    items = tuple(items)
-    return _choices(items, len(items) if r is None else r, lambda pool, index: pool[:index] + pool[index + 1 :])
+def permutations(iterable, r=None):
+    items = tuple(iterable)
+    r = len(items) if r is None else _check_size(r)
+    return _choices(items, r, lambda pool, index: pool[:index] + pool[index + 1 :])
 
 
-def combinations(items, r):
-    return _choices(tuple(items), r, lambda pool, index: pool[index + 1 :])
+def combinations(iterable, r):
+    return _choices(tuple(iterable), _check_size(r), lambda pool, index: pool[index + 1 :])
 
 
-def combinations_with_replacement(items, r):
-    return _choices(tuple(items), r, lambda pool, index: pool[index:])
+def combinations_with_replacement(iterable, r):
+    return _choices(tuple(iterable), _check_size(r), lambda pool, index: pool[index:])

@@ -13,12 +13,10 @@ _CONSTANTS = {
 
 
 class JSONDecodeError(ValueError):
-    pass
-
-
-def _decode_error(message, text, offset):
-    line, column = text.count("\n", 0, offset) + 1, offset - text.rfind("\n", 0, offset)
-    return JSONDecodeError(f"{message}: line {line} column {column} (char {offset})")
+    def __init__(self, msg, doc, pos):
+        line, column = doc.count("\n", 0, pos) + 1, pos - doc.rfind("\n", 0, pos)
+        super().__init__(f"{msg}: line {line} column {column} (char {pos})")
+        self.msg, self.doc, self.pos, self.lineno, self.colno = msg, doc, pos, line, column
 
 
 def _encode_string(value, ascii_only):
@@ -52,8 +50,9 @@ def _encode_scalar(value):
 def dumps(
     obj, *, skipkeys=False, ensure_ascii=True, indent=None, separators=None, default=None, sort_keys=False
 ):
-    comma, colon = separators or (", " if indent is None else ",", ": ")
+    comma, colon = (", " if indent is None else ",", ": ") if separators is None else separators
     step = " " * indent if isinstance(indent, int) else indent
+    comma, colon = "" + comma, "" + colon
 
     def encode(value, newline):
         if isinstance(value, str):
@@ -85,11 +84,11 @@ def dumps(
 
 
 def loads(s):
-    text = s if isinstance(s, str) else s.decode()
+    text = s if isinstance(s, str) else (b"" + s).decode().removeprefix("\ufeff")
     value, offset = _parse_value(text, _skip_whitespace(text, 0))
     offset = _skip_whitespace(text, offset)
     if offset != len(text):
-        raise _decode_error("Extra data", text, offset)
+        raise JSONDecodeError("Extra data", text, offset)
     return value
 
 
@@ -111,7 +110,7 @@ def _parse_value(text, offset):
     first_digit = offset + 1 if first == "-" else offset
     end = _skip_digits(text, first_digit)
     if end == first_digit:
-        raise _decode_error("Expecting value", text, offset)
+        raise JSONDecodeError("Expecting value", text, offset)
     integer_end = end
     if text[end : end + 1] == "." and _skip_digits(text, end + 1) > end + 1:
         end = _skip_digits(text, end + 1)
@@ -142,7 +141,7 @@ def _parse_container(text, offset, closing):
             if text[offset : offset + 1] == closing:
                 break
             if text[offset : offset + 1] != ",":
-                raise _decode_error("Expecting ',' delimiter", text, offset)
+                raise JSONDecodeError("Expecting ',' delimiter", text, offset)
             offset = _skip_whitespace(text, offset + 1)
         is_first = False
         if closing == "]":
@@ -150,14 +149,22 @@ def _parse_container(text, offset, closing):
             container.append(value)
         else:
             if text[offset : offset + 1] != '"':
-                raise _decode_error("Expecting property name enclosed in double quotes", text, offset)
+                raise JSONDecodeError("Expecting property name enclosed in double quotes", text, offset)
             key, offset = _parse_string(text, offset + 1)
             offset = _skip_whitespace(text, offset)
             if text[offset : offset + 1] != ":":
-                raise _decode_error("Expecting ':' delimiter", text, offset)
+                raise JSONDecodeError("Expecting ':' delimiter", text, offset)
             container[key], offset = _parse_value(text, _skip_whitespace(text, offset + 1))
         offset = _skip_whitespace(text, offset)
     return container, offset + 1
+
+
+def _parse_code(text, offset):
+    """Return the number after the ``u`` of an escape."""
+    digits = text[offset + 1 : offset + 5]
+    if len(digits) < 4 or digits.strip("0123456789abcdefABCDEF"):
+        raise JSONDecodeError("Invalid \\uXXXX escape", text, offset)
+    return int(digits, 16)
 
 
 def _parse_string(text, offset):
@@ -166,21 +173,21 @@ def _parse_string(text, offset):
     while text[offset : offset + 1] != '"':
         letter = text[offset : offset + 1]
         if not letter:
-            raise _decode_error("Unterminated string starting at", text, start)
+            raise JSONDecodeError("Unterminated string starting at", text, start)
         if letter < " ":
-            raise _decode_error("Invalid control character at", text, offset)
+            raise JSONDecodeError("Invalid control character at", text, offset)
         if letter == "\\":
             offset += 1
             letter = text[offset : offset + 1]
             if letter == "u":
-                code, offset = int(text[offset + 1 : offset + 5], 16), offset + 4
+                code, offset = _parse_code(text, offset), offset + 4
                 if 0xD800 <= code < 0xDC00 and text[offset + 1 : offset + 3] == "\\u":
-                    low_surrogate = int(text[offset + 3 : offset + 7], 16)
-                    code = 0x10000 + ((code & 0x3FF) << 10) + (low_surrogate & 0x3FF)
-                    offset += 6
+                    low_surrogate = _parse_code(text, offset + 2)
+                    if 0xDC00 <= low_surrogate < 0xE000:
+                        code, offset = 0x10000 + ((code & 0x3FF) << 10) + (low_surrogate & 0x3FF), offset + 6
                 letter = chr(code)
             elif letter not in _UNESCAPES:
-                raise _decode_error("Invalid \\escape", text, offset - 1)
+                raise JSONDecodeError("Invalid \\escape", text, offset - 1)
             else:
                 letter = _UNESCAPES[letter]
         parts.append(letter)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 import re
+from collections.abc import Callable
 
 _FORMS = {
     "int": """0 ~ 1 ~ -1 ~ 7 ~ 255 ~ -13 ~ 10**12 ~ 2**40 ~ 3 ~ len({str}) ~ len({list}) ~ sum({list})
@@ -87,18 +88,27 @@ _MODULE_FORMS = {
 _HOLE = re.compile(r"\{(int|float|floats|str|bool|list|strs|dict|tuple|set)\}")
 
 
-def _parse_grammar(*parts: dict[str, str]) -> dict[str, list[str]]:
+def parse_grammar(*parts: dict[str, str]) -> dict[str, list[str]]:
     grammar: dict[str, list[str]] = {}
     for kind, forms in (pair for part in parts for pair in part.items()):
         grammar.setdefault(kind, []).extend(form.strip() for form in re.split(r" ~ |\n", forms))
     return grammar
 
 
-_KINDS, ALL_KINDS = _parse_grammar(_FORMS), _parse_grammar(_FORMS, _MODULE_FORMS)
+KINDS, ALL_KINDS = parse_grammar(_FORMS), parse_grammar(_FORMS, _MODULE_FORMS)
 
 
-def random_expression(rng: random.Random, kind: str, depth: int = 3, grammar: dict[str, list[str]] = _KINDS) -> str:
-    """Return a random expression of a kind, with subexpressions nested at most ``depth`` levels deep."""
+def random_expression(
+    rng: random.Random,
+    kind: str,
+    depth: int = 3,
+    grammar: dict[str, list[str]] = KINDS,
+    wrap: Callable[[str], str] = str,
+) -> str:
+    """Return a random expression of a kind, with subexpressions nested at most ``depth`` levels deep.
+
+    ``wrap`` is applied to each subexpression.
+    """
     forms = grammar[kind]
     form = rng.choice(forms if depth else [form for form in forms if not _HOLE.search(form)])
-    return _HOLE.sub(lambda hole: random_expression(rng, hole[1], max(depth - 1, 0), grammar), form)
+    return _HOLE.sub(lambda hole: wrap(random_expression(rng, hole[1], max(depth - 1, 0), grammar, wrap)), form)

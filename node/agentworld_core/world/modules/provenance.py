@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from agentworld_core.hashing import content_id
+from agentworld_core.world.modules.generated_names import with_earlier_names
 from agentworld_core.world.modules.manifest import FLOATS_EXPORT
 from agentworld_core.world.modules.sandbox import InvalidModule, sections_of
 
@@ -23,6 +24,7 @@ _RELEASES = {
     "f09a2c290cc0cde5": "0.3.0",
     "48eb18223800613b": "0.4.0",
     "2102cb887d9018bf": "0.5.0",
+    "07cb7993c3f7deab": "0.6.0",
 }
 """The first release with each interpreter, by its fingerprint.
 
@@ -64,6 +66,11 @@ def interpreter_fingerprint(code: bytes) -> str:
     return ""
 
 
+def has_reserved_names(code: bytes) -> bool:
+    """Return whether the names that the build has written into a module's source have the reserved prefix."""
+    return release_of(code) not in ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+
+
 def describe_missing_fixes(release: str) -> str:
     """Return the vulnerabilities that remain in the modules of a release, or an empty string if none are known."""
     return _MISSING_FIXES.get(release, "")
@@ -97,7 +104,7 @@ def _read_files(code: bytes) -> dict[bytes, bytes]:
         if files and name != path:
             break
         # Release 0.3.0 has started to append a statement to some scripts.
-        files[name] = text.partition(_PUBLIC_FIELDS)[0]
+        files[name] = with_earlier_names(text.partition(_PUBLIC_FIELDS)[0])
     return files
 
 
