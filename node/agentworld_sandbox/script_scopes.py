@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from agentworld_core.world.modules.script_names import imported_name, key_of, list_modules
 from agentworld_sandbox.script_calls import certain_spellings
 
 FUNCTIONS = (ast.FunctionDef, ast.Lambda)
@@ -27,7 +28,8 @@ class Scopes:
     def __init__(self, trees: Mapping[str, ast.Module]):
         self.files = {node: name for name, tree in trees.items() for node in ast.walk(tree)}
         self.parents = {child: node for node in self.files for child in ast.iter_child_nodes(node)}
-        self.modules = {name.removesuffix(".py"): tree for name, tree in trees.items()}
+        by_key = {key_of(name): tree for name, tree in trees.items()}
+        self.modules = {name: by_key.get(key) or ast.Module([], []) for name, key in list_modules(by_key).items()}
         self.bindings: dict[Variable, list[ast.AST]] = {}
         self.members = defaultdict[str, list[Variable]](list)
         """The attributes and methods of all classes, by name."""
@@ -63,16 +65,33 @@ class Scopes:
     def resolve(self, node: ast.AST) -> Variable | None:
         """Return the variable that ``name`` or ``module.name`` refers to, or None if the script does not bind it."""
         match node:
-            case ast.Attribute(value=ast.Name() as owner):
-                module = self.definition_of(owner)
-                if isinstance(module, ast.alias) and module.name in self.modules:
-                    return self._look_up(self.modules[module.name], node.attr)
+            case ast.Attribute() if module := self.modules.get(self._module_of(node.value)):
+                return self._look_up(module, node.attr)
             case ast.Name():
                 for scope in self.ancestors(node):
                     is_visible = isinstance(scope, _SCOPES) and not isinstance(scope, ast.ClassDef)
                     if is_visible and (variable := self._look_up(scope, node.id)):
                         return variable
         return None
+
+    def _module_of(self, node: ast.AST) -> str:
+        """Return the dotted name that an expression has if it is an imported module, or else an empty string."""
+        if isinstance(node, ast.Attribute):
+            owner = self._module_of(node.value)
+            variable = self._look_up(self.modules[owner], node.attr) if owner in self.modules else None
+            if variable is None:
+                return owner and f"{owner}.{node.attr}"
+        else:
+            variable = self.resolve(node)
+        aliases = [
+            binding for binding in (self.bindings[variable] if variable else ()) if isinstance(binding, ast.alias)
+        ]
+        return ".".join(filter(None, self._imported_by(aliases[-1])[1])) if aliases else ""
+
+    def _imported_by(self, alias: ast.alias) -> tuple[str, tuple[str, str]]:
+        statement = self.parents[alias]
+        assert isinstance(statement, ast.Import | ast.ImportFrom)
+        return imported_name(statement, alias, key_of(self.files[alias]))
 
     def definition_of(self, node: ast.AST) -> ast.AST | None:
         """Return the node that binds a name, if there is exactly one."""
@@ -143,11 +162,12 @@ class Scopes:
     def _look_up(self, scope: ast.AST, name: str, visited: tuple[ast.AST, ...] = ()) -> Variable | None:
         own = self.bindings.get(Variable(scope, name), [])
         for alias in own[-1:] or self.bindings.get(Variable(scope, "*"), []):
-            module = self.modules.get(getattr(self.parents[alias], "module", ""))
-            if isinstance(alias, ast.alias) and module and module not in visited:
-                original = alias.name if own else name
-                if variable := self._look_up(module, original, (*visited, scope)):
-                    return variable
+            origin, member = self._imported_by(alias)[1] if isinstance(alias, ast.alias) else ("", "")
+            module = self.modules.get(origin) if member else None
+            if not module or module in visited:
+                continue
+            if variable := self._look_up(module, member if own else name, (*visited, scope)):
+                return variable
         return Variable(scope, name) if own else None
 
     def _find_rules(self, tree: ast.Module) -> Iterator[tuple[ast.FunctionDef, str]]:
@@ -185,5 +205,5 @@ def _bound_name(node: ast.AST) -> str | None:
         case ast.FunctionDef() | ast.ClassDef() | ast.ExceptHandler():
             return node.name
         case ast.alias():
-            return node.asname or node.name
+            return node.asname or node.name.partition(".")[0]
     return None

@@ -23,6 +23,7 @@ MORE_CASES = {
     ),
     "table as default": "def f(t=gold):\n t['a'] += 1\n--\nf()",
     "table from a factory": "def f(name):\n return rows(name)\nt = f('t')\n--\nt[me] += 1",
+    "imported table": "\n--\nshared.T[me] = 1",
     "tables from map": "a, b = map(rows, 'ab')\n--\na[me] += 1",
     "first visit": "a = {}\n--\nif me not in a:\n a[me] = action.time_ms  # lost\nreturn a[me]",
     "welcome gift": (
@@ -59,12 +60,22 @@ MORE_CASES = {
 }
 
 
+IMPORTS = {
+    "flat": ("", "import shared\nfrom shared import LOG"),
+    "absolute": ("market/", "import market.shared as shared\nfrom market.shared import LOG"),
+    "relative": ("market/", "from . import shared\nfrom .shared import LOG"),
+}
+
+
+@pytest.mark.parametrize("layout", IMPORTS)
 @pytest.mark.parametrize("name", [*CASES, *MORE_CASES])
-def test_exactly_the_lost_writes_are_reported(name):
-    source = create_script([(CASES | MORE_CASES)[name]])
-    files = {"case.py": source, "shared.py": SHARED}
+def test_exactly_the_lost_writes_are_reported(name, layout):
+    folder, imports = IMPORTS[layout]
+    source = create_script([(CASES | MORE_CASES)[name]]).replace(IMPORTS["flat"][1], imports)
+    files = {f"{folder}case.py": source, f"{folder}shared.py": f"{SHARED}from agentworld import rows\nT = rows('t')\n"}
     trees = {
         file: dialect.parse_adapted(dialect.adapt(*dialect.parse(file, text.encode()))) for file, text in files.items()
     }
-    expected = [("case.py", number) for number, line in enumerate(source.splitlines(), 1) if "# lost" in line]
+    lines = enumerate(source.splitlines(), 1)
+    expected = [(f"{folder}case.py", number) for number, line in lines if "# lost" in line]
     assert [(warning.file, warning.line) for warning in find_lost_writes(trees)] == expected

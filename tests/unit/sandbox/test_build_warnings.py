@@ -84,9 +84,19 @@ def test_no_warning_is_given_without_evidence_of_a_mistake(source):
     assert warnings_of(source) == []
 
 
-def test_an_imported_constant_is_traced_to_its_rule(tmp_path):
-    (tmp_path / "names.py").write_text('LEFT = "agent.left"\nBUY = "shop.buy"\n')
-    (warning,) = warnings_of("import names\n" + rule("on(names.BUY)") + rule("on(names.LEFT)"), tmp_path)
+@pytest.mark.parametrize(
+    ("file", "statement", "names"),
+    [
+        ("names.py", "import names", "names"),
+        ("market/names.py", "import market.names", "market.names"),
+        ("market/names.py", "from market import names", "names"),
+        ("market/__init__.py", "import market as names", "names"),
+    ],
+)
+def test_an_imported_constant_is_traced_to_its_rule(tmp_path, file, statement, names):
+    (tmp_path / file).parent.mkdir(exist_ok=True)
+    (tmp_path / file).write_text('LEFT = "agent.left"\nBUY = "shop.buy"\n')
+    (warning,) = warnings_of(f"{statement}\n" + rule(f"on({names}.BUY)") + rule(f"on({names}.LEFT)"), tmp_path)
     assert warning.startswith("shop.py:7: ")
 
 

@@ -47,6 +47,22 @@ def imported_module(node: ast.ImportFrom, key: str) -> str:
     return ".".join([*package, node.module] if node.module else package)
 
 
+def imported_name(statement: ast.Import | ast.ImportFrom, alias: ast.alias, key: str) -> tuple[str, tuple[str, str]]:
+    """Return the name that an import binds, and the module and the member for which it stands.
+
+    The member is empty for ``import``, which binds the outermost package unless it has ``as``.
+    """
+    if isinstance(statement, ast.ImportFrom):
+        return alias.asname or alias.name, (imported_module(statement, key), alias.name)
+    module = alias.name if alias.asname else alias.name.partition(".")[0]
+    return alias.asname or module, (module, "")
+
+
+def key_of(file: str) -> str:
+    """Return the key of an imported file, given its path from the script's directory."""
+    return file.removesuffix(".py").replace("/", ".")
+
+
 class Definition(NamedTuple):
     """The value that a file assigns to a global name, or its class or function of that name."""
 
@@ -154,15 +170,10 @@ class Namespace:
                 yield name, Definition(self, value)
             case ast.ClassDef() | ast.FunctionDef():
                 yield statement.name, Definition(self, statement)
-            case ast.Import():
-                for alias in statement.names:
-                    module = alias.name if alias.asname else alias.name.partition(".")[0]
-                    yield alias.asname or module, (module, "")
             case ast.ImportFrom(names=[ast.alias("*")]):
                 self._star_imports.append(imported_module(statement, self.key))
-            case ast.ImportFrom():
-                module = imported_module(statement, self.key)
-                yield from ((alias.asname or alias.name, (module, alias.name)) for alias in statement.names)
+            case ast.Import() | ast.ImportFrom():
+                yield from (imported_name(statement, alias, self.key) for alias in statement.names)
 
 
 def _walk_top_level(tree: ast.Module) -> Iterator[ast.AST]:
