@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -91,10 +91,12 @@ def registry_of(rule: Callable[..., Any]) -> Script | None:
 class _LoadedScript:
     """A script loaded into both interpreters, in the state that it has at the start of a call."""
 
-    def __init__(self, path: Path, source: bytes | None, scripts: Any) -> None:
-        """Load the script, or raise its build or import error. ``source``, if given, replaces the file's content."""
+    def __init__(self, path: Path, source: bytes | None, imports: Mapping[str, bytes] | None, scripts: Any) -> None:
+        """Load the script, or raise its build or import error. ``source`` and ``imports`` replace the files."""
         module_id = scripts.module_id_of(path.name)
-        files = scripts.collect_files(module_id, path.name, source or path.read_bytes(), path.parent, native=True)
+        files = scripts.collect_files(
+            module_id, path.name, source or path.read_bytes(), imports or path.parent, native=True
+        )
         used = [path.parent / name for _, name, _ in files if name[0] != "<"]
         self._contents = {file: file.read_bytes() for file in used if file.is_file()}
         self._scripts = scripts
@@ -102,7 +104,7 @@ class _LoadedScript:
         if not kinds["start"]:  # the file may be one part of a script that calls start() in another
             kinds.pop("migrations", None)
         self.warnings = scripts.find_warnings(module_id, files, kinds, functools.partial(scripts.call, self._memory))
-        self._native = NativeScript(path, source)
+        self._native = NativeScript(path, source, imports)
         self.registry = self._native.script
 
     def is_current(self) -> bool:
@@ -163,35 +165,44 @@ def _identify(function: Callable[..., Any]) -> tuple[str, int]:
 
 _loaded_scripts: dict[Path, _LoadedScript | None] = {}
 """The loaded scripts by path. None marks a file that cannot be built."""
-_sources: dict[Path, bytes | None] = {}
-"""For each loaded script, its source with the parameters applied, or None if it was imported normally."""
+_sources: dict[Path, tuple[bytes | None, Mapping[str, bytes] | None]] = {}
+"""The source and the imports of each loaded script with the parameters applied, or None if it was imported normally."""
 
 
 def _load_script_of(rule: Callable[..., Any]) -> _LoadedScript | None:
     """Return the script that defines a rule, reloading it if it has changed, or None if it cannot be built."""
     path = Path(rule.__globals__.get("__file__") or "")
-    cached, source = _loaded_scripts.get(path), rule.__globals__.get("__source__")
+    cached = _loaded_scripts.get(path)
+    source = rule.__globals__.get("__source__"), rule.__globals__.get("__imports__")
     if path.suffix != ".py":
         return None
-    is_new_source = _sources.get(path, b"") != source
+    is_new_source = _sources.get(path) != source
     if is_new_source or (cached and not cached.is_current()):
         scripts = _import_builder()
         _loaded_scripts[path], _sources[path] = None, source
         # the file may be a valid test that is not a rule script
         with contextlib.suppress(Exception, Refused, SystemExit):
-            _loaded_scripts[path] = _load_file(path, source, rule, scripts) if scripts else None
+            _loaded_scripts[path] = _load_file(path, *source, rule, scripts) if scripts else None
     return _loaded_scripts.get(path)
 
 
-def _load_file(path: Path, source: bytes | None, rule: Callable[..., Any], scripts: Any) -> _LoadedScript:
+def _load_file(
+    path: Path, source: bytes | None, imports: Mapping[str, bytes] | None, rule: Callable[..., Any], scripts: Any
+) -> _LoadedScript:
     """Load a file as a script. If it works only as a part of its package, load a script that imports it instead."""
-    directory, key = locate_file(path, rule.__globals__)
-    try:
-        return _LoadedScript(path, source, scripts)
-    except InvalidField:
-        if "." not in key:
-            raise
-    return _LoadedScript(directory / "rules-under-test.py", f"import {rule.__module__}\n".encode(), scripts)
+    is_in_package = "." in locate_file(path, rule.__globals__)[1]
+    if not (is_in_package and imports):  # their keys start at the directory above the package
+        try:
+            return _LoadedScript(path, source, imports, scripts)
+        except InvalidField:
+            if not is_in_package:
+                raise
+    return _LoadedScript(*script_that_imports(path, rule), imports, scripts)
+
+
+def script_that_imports(path: Path, rule: Callable[..., Any]) -> tuple[Path, bytes]:
+    """Return the path and the source of a script that only imports the file of a rule in a package."""
+    return locate_file(path, rule.__globals__)[0] / "rules-under-test.py", f"import {rule.__module__}\n".encode()
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-"""Override the parameters of a rule script, which are its top-level lines of the form ``NAME = value``.
+"""Override the parameters of rules: the top-level lines of the form ``NAME = value`` in a script and its imports.
 
 The new value is written into the source before the script is built or run. The module therefore contains it, and a
 replay needs nothing but the ledger.
@@ -10,22 +10,25 @@ import ast
 import json
 import math
 import numbers
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from agentworld.file_tracking import untracked
 from agentworld.table_input import CONVERSION_REMEDIES
 from agentworld.values import alone
+from agentworld_client.build_warnings import BuildWarning, Report, issue_warnings
 from agentworld_client.local_imports import read_local_imports
 from agentworld_client.overrides import hash_value, read_overrides, with_overrides
 from agentworld_client.util.numpy_values import fits_float, is_whole_float, library_of, unwrap
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
-from agentworld_core.world.modules.script_names import Namespace
+from agentworld_core.world.modules.script_names import Namespace, file_of
 from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
+
+if TYPE_CHECKING:
+    from agentworld.modules import ScriptSource
 
 # The name of each type in error messages.
 _TYPE_NAMES = {
@@ -36,6 +39,7 @@ _TYPE_NAMES = {
     **{kind: type_name for kind, type_name, *_ in TYPES.values()},
 }
 _SCALARS: dict[str, type] = {kind.__name__: kind for kind in (bool, int, float, str, bytes)} | {"None": type(None)}
+_TWO_CONSTANTS = "define it in one file and import it, or rename one of the two"
 _JSON_WORDS = {"true": True, "false": False, "null": None}
 
 
@@ -45,13 +49,19 @@ class Typed(str):
     __slots__ = ()
 
 
-def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
+def share(
+    scripts: Mapping[Path, bytes],
+    values: Mapping[str, object],
+    imports: Mapping[Path, Mapping[str, bytes]] | None = None,
+) -> dict[Path, dict[str, object]]:
     """Distribute parameter values to the scripts that define them, and return the values for each script's path.
 
-    Raises InvalidField for a name that no script defines.
+    ``imports`` has the local files of each script, whose parameters then count too. Raises InvalidField for a name that
+    no file defines.
     """
     parameters_by_path = {
-        path: parameters_in(_parse(path, source)[1]) if values else {} for path, source in scripts.items()
+        path: [name for file in _read_files(path, source, (imports or {}).get(path, {})) for name in file.parameters]
+        for path, source in (scripts.items() if values else ())
     }
     names = list(dict.fromkeys(name for parameters in parameters_by_path.values() for name in parameters))
     for name in values:
@@ -63,10 +73,12 @@ def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[P
             raise InvalidField(
                 f"is not a parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
             )
-    return {
-        path: {name: values[name] for name in values if name in parameters}
-        for path, parameters in parameters_by_path.items()
-    }
+    return {path: {name: values[name] for name in values if name in parameters_by_path[path]} for path in scripts}
+
+
+def share_among(codes: Sequence[ScriptSource], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
+    """Return the result of ``share`` for scripts with their imports."""
+    return share({code.path: code.source for code in codes}, values, {code.path: code.imports for code in codes})
 
 
 def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
@@ -75,16 +87,88 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
     Raises InvalidField for an unknown parameter, a value of the wrong type, or a parameter that is computed or assigned
     twice.
     """
-    if not share({path: source}, values)[path]:
-        return source
+    share({path: source}, values)
+    with alone, untracked():
+        file = _File(path.name, "", source, {}, read_local_imports(path, source) if values else {})
+        for name, value in values.items():
+            file = _replace_value(file, name, value)
+    return file.source
+
+
+def set_parameters(
+    code: ScriptSource, values: Mapping[str, object], *, report: Report = issue_warnings
+) -> ScriptSource:
+    """Return a script and its imports with each value written into every file that defines the parameter.
+
+    Raises InvalidField as ``with_parameters`` does. If only some files can take a value, or if the files have different
+    defaults, ``report`` gets a warning.
+    """
+    share_among([code], values)
+    if not values:
+        return code
+    found: list[BuildWarning] = []
     with alone:
-        return _replace_values(path, source, values)
+        files = {file.key: file for file in _read_files(code.path, code.source, code.imports)}
+        for name, value in values.items():
+            defining = [file for file in files.values() if name in file.parameters]
+            files |= {file.key: file for file in _set_in_files(defining, name, value, found)}
+    report(found)
+    sources = {key: file.source for key, file in files.items()}
+    return code._replace(source=sources.pop(""), imports={**code.imports, **sources})
+
+
+class _File(NamedTuple):
+    """A file of a script, with its name in errors, and the first value of each of its parameters."""
+
+    name: str
+    key: str
+    source: bytes
+    parameters: Mapping[str, ast.expr]
+    imports: Mapping[str, bytes]
+
+
+def _read_files(path: Path, source: bytes, imports: Mapping[str, bytes]) -> Iterator[_File]:
+    """Yield a script and its imports. The build reports a syntax error in an import, if that file can run at all."""
+    for key, text in {"": source, **imports}.items():
+        name = file_of(key) if key else path.name
+        try:
+            parameters = parameters_in(_parse(name, text)[1])
+        except InvalidField:
+            if not key:
+                raise
+        else:
+            yield _File(name, key, text, {name: value for name, (value, _) in parameters.items()}, imports)
+
+
+def _set_in_files(files: Sequence[_File], name: str, value: object, found: list[BuildWarning]) -> list[_File]:
+    """Return those of the files that can take a value, with that value. Add the warnings to ``found``."""
+    # A line such as TAX = config.TAX follows the other file.
+    own = [file for file in files if ast.unparse(file.parameters[name]).rpartition(".")[2] != name] or files
+    changed, refused = [], []
+    for file in own:
+        try:
+            changed.append(_replace_value(file, name, value))
+        except InvalidField as error:
+            if not file.key and error.field:  # the value has the wrong type for the script itself
+                raise
+            refused.append((file, error))
+    if not changed:
+        raise refused[0][1]
+    first = changed[0]
+    for file, error in refused:
+        message = f"{name} is set in {first.name}, but keeps its value in this file: {error.message}"
+        found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
+    for file in changed[1:]:
+        if repr(ast.literal_eval(file.parameters[name])) != repr(ast.literal_eval(first.parameters[name])):
+            message = f"{name} has another default in {first.name}, and is now set in both files"
+            found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
+    return changed
 
 
 def literal_values(path: Path, source: bytes) -> dict[str, object]:
     """Return the values of a script's parameters without running it. Raises InvalidField for bad syntax."""
     values = {}
-    for name, (value, _) in parameters_in(_parse(path, source)[1]).items():
+    for name, (value, _) in parameters_in(_parse(path.name, source)[1]).items():
         with suppress(ValueError, TypeError, RecursionError):  # the value is computed
             values[name] = ast.literal_eval(value)
     return values
@@ -96,7 +180,7 @@ def without_values(path: Path, source: bytes) -> bytes:
     Strings stay, because the build reads them as the names of tables and events.
     """
     try:
-        lines, tree = _parse(path, with_overrides(source, {}))
+        lines, tree = _parse(path.name, with_overrides(source, {}))
     except InvalidField:
         return source  # the build reports the error
     for value, _ in reversed(parameters_in(tree).values()):
@@ -107,64 +191,50 @@ def without_values(path: Path, source: bytes) -> bytes:
     return b"\n".join(lines)
 
 
-def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
-    lines, tree = _parse(path, source)
-    overrides = read_overrides(source)
-    assignments = Counter(
-        node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store
-    )
-    # backwards, so that earlier positions stay valid
-    for name, (old, declared) in reversed(parameters_in(tree).items()):
-        if name not in values:
-            continue
-        if assignments[name] > 1:
-            raise script_error(
-                path.name,
-                old.lineno,
-                f"{name} is assigned more than once",
-                "to use it as a parameter, assign it only once",
-            )
-        try:
-            default = ast.literal_eval(old)
-        except (ValueError, TypeError):
-            raise script_error(
-                path.name, old.lineno, f"{name} is computed", "to use it as a parameter, assign a literal value"
-            ) from None
-        annotation = _without_final(declared)
-        schema = {} if annotation is None else _read_signatures(path, source, tree).schema(annotation)
-        value, field = values[name], f"{name} of {path.name}"
-        if declares_float(schema) and "enum" not in schema:
-            schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
-        # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
-        types = [] if schema or annotation is None else _scalar_types(annotation)
-        value = _convert_value(value, default, field, schema=schema, types=types)
-        new = repr(value)
-        if new != repr(default):  # an unchanged value must build to the same module
-            if overrides.setdefault(name, hash_value(default)) == hash_value(value):
-                del overrides[name]  # a fork has restored the original value
-            first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
-            if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
-                new = "(" + new + "\n" * (last - first) + ")"
-            before, after = lines[first][: old.col_offset], lines[last][old.end_col_offset :]
-            lines[first : last + 1] = [before + new.encode() + after]
-    return with_overrides(b"\n".join(lines), overrides)
+def _replace_value(file: _File, name: str, value: object) -> _File:
+    lines, tree = _parse(file.name, file.source)
+    overrides = read_overrides(file.source)
+    old, declared = parameters_in(tree)[name]
+    if (
+        sum(isinstance(node, ast.Name) and (node.id, type(node.ctx)) == (name, ast.Store) for node in ast.walk(tree))
+        > 1
+    ):
+        remedy = "to use it as a parameter, assign it only once"
+        raise script_error(file.name, old.lineno, f"{name} is assigned more than once", remedy)
+    try:
+        default = ast.literal_eval(old)
+    except (ValueError, TypeError):
+        remedy = "to use it as a parameter, assign a literal value"
+        raise script_error(file.name, old.lineno, f"{name} is computed", remedy) from None
+    annotation = _without_final(declared)
+    signatures = Signatures(file.name, tree, Namespace(tree, file.imports, key=file.key))
+    schema = {} if annotation is None else signatures.schema(annotation)
+    if declares_float(schema) and "enum" not in schema:
+        schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
+    # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
+    types = [] if schema or annotation is None else _scalar_types(annotation)
+    value = _convert_value(value, default, f"{name} of {file.name}", schema=schema, types=types)
+    new = repr(value)
+    if new != repr(default):  # an unchanged value must build to the same module
+        if overrides.setdefault(name, hash_value(default)) == hash_value(value):
+            del overrides[name]  # a fork has restored the original value
+        first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
+        if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
+            new = "(" + new + "\n" * (last - first) + ")"
+        before, after = lines[first][: old.col_offset], lines[last][old.end_col_offset :]
+        lines[first : last + 1] = [before + new.encode() + after]
+    return file._replace(source=with_overrides(b"\n".join(lines), overrides))
 
 
-def _read_signatures(path: Path, source: bytes, tree: ast.Module) -> Signatures:
-    """Return the converter for a script's annotations, which may name an alias in a file that the script imports."""
-    with alone, untracked():
-        return Signatures(path.name, tree, Namespace(tree, read_local_imports(path, source)))
-
-
-def _parse(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
-    """Return a script's lines, numbered as in its syntax tree, and the tree. Raises InvalidField for bad syntax."""
+def _parse(name: str, source: bytes) -> tuple[list[bytes], ast.Module]:
+    """Return a file's lines, numbered as in its syntax tree, and the tree. Raises InvalidField for bad syntax."""
     text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     try:
         with alone:
             return text.split(b"\n"), ast.parse(text.decode())
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         line, message = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
-        raise script_error(path.name, line, message, "correct the line") from None
+        raise script_error(name, line, message, "correct the line") from None
 
 
 def _generic_name(annotation: ast.Subscript) -> str:

@@ -6,9 +6,9 @@ import dataclasses
 import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from agentworld_client.build_warnings import Report, issue_warnings
+from agentworld_client.build_warnings import BuildWarning, Report, issue_warnings, limit_warnings
 from agentworld_client.compiled_modules import is_script, manifest_files, read_compiled, read_object
 from agentworld_client.governance import manifest_for
 from agentworld_client.local_imports import find_import_paths, read_local_imports
@@ -18,6 +18,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX
 from agentworld_core.world.modules.manifest import parse_manifest
+
+if TYPE_CHECKING:
+    from agentworld.modules import ScriptSource
 
 
 @dataclass(frozen=True)
@@ -47,7 +50,7 @@ def parse_parameters(files: Sequence[Path], settings: Sequence[str] | None) -> d
     """
     if not settings:
         return {}
-    from agentworld.parameters import Typed, share, with_parameters
+    from agentworld.parameters import Typed, set_parameters, share_among
 
     values = {}
     for setting in settings:
@@ -55,11 +58,18 @@ def parse_parameters(files: Sequence[Path], settings: Sequence[str] | None) -> d
         if not name or not equals:
             raise InvalidField("must be NAME=VALUE", field="--set", value=setting)
         values[name] = Typed(value)
-    sources = {file: read_file(file, field="FILE") for file in files if is_script(file)}
-    parameters = share(sources, values)
-    for file, source in sources.items():
-        with_parameters(file, source, parameters[file])  # Report an invalid value before the command starts any work.
+    codes = [_read_script(file) for file in files if is_script(file)]
+    parameters = share_among(codes, values)
+    for code in codes:  # Report an invalid value before the command starts any work. The build reports the warnings.
+        set_parameters(code, parameters[code.path], report=lambda _: None)
     return parameters
+
+
+def _read_script(script: Path) -> ScriptSource:
+    from agentworld.modules import ScriptSource
+
+    source = read_file(script, field="FILE")
+    return ScriptSource(script, source, read_local_imports(script, source))
 
 
 def read_module(
@@ -89,12 +99,13 @@ def build(
     script: Path, parameters: Mapping[str, object] | None = None, *, report: Report = issue_warnings
 ) -> ModuleFile:
     """Compile a Python rules script into a module. Raises InvalidField, naming the line, if the script has an error."""
-    from agentworld.parameters import with_parameters
+    from agentworld.parameters import set_parameters
     from agentworld_sandbox.scripts import build_script
 
-    source = with_parameters(script, read_file(script, field="FILE"), parameters or {})
-    imports = read_local_imports(script, source)
-    code, manifest = build_script(script.name, source, beside=imports, report=report)
+    found: list[BuildWarning] = []
+    _, source, imports, _ = set_parameters(_read_script(script), parameters or {}, report=found.extend)
+    code, manifest = build_script(script.name, source, beside=imports, report=found.extend)
+    report(limit_warnings(found))
     return ModuleFile(code, manifest, decode_text(source, field=script.name), imports)
 
 

@@ -99,7 +99,7 @@ def find_changes(
     files = [modules] if isinstance(modules, str | Path) else list(modules)
     if not files:
         raise InvalidField("is empty, so nothing could change", field="modules", remedy="pass the edited files")
-    rules, summary = LocalRules(files, parameters), RangeSummary()
+    rules, summary = LocalRules(files, parameters, rebuilds=True), RangeSummary()
 
     async def read() -> None:
         async with open_source(str(source), token=token, ca_file=ca_file) as opened:

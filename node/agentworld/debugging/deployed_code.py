@@ -7,11 +7,12 @@ from contextlib import suppress
 
 from agentworld.embedded_source import read_entry, read_files
 from agentworld.modules import ScriptSource
-from agentworld.parameters import literal_values, with_parameters
+from agentworld.parameters import literal_values, set_parameters
 from agentworld.values import alone
 from agentworld_client.overrides import hash_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import script_id
+from agentworld_core.world.modules.generated_names import with_earlier_names
 
 
 def has_source(deployed: bytes, code: ScriptSource) -> bool:
@@ -20,8 +21,8 @@ def has_source(deployed: bytes, code: ScriptSource) -> bool:
 
     with alone:
         files = collect_files(script_id(code.path.stem), code.path.name, code.source, code.imports, native=True)
-    recorded = {path: file.text for path, file in read_files(deployed).items()}
-    return recorded == {path: text for path, name, text in files if not name.startswith("<")}
+    recorded = {path: with_earlier_names(file.text) for path, file in read_files(deployed).items()}
+    return recorded == {path: with_earlier_names(text) for path, name, text in files if not name.startswith("<")}
 
 
 def is_copy(code: bytes, module_id: str, *, deployed: bytes, deployed_id: str) -> bool:
@@ -38,7 +39,7 @@ def is_copy(code: bytes, module_id: str, *, deployed: bytes, deployed_id: str) -
 
 def _read_script(code: bytes, module_id: str) -> bytes:
     file = read_files(code).get(f"{module_id}.py")
-    return file.text if file else b""
+    return with_earlier_names(file.text) if file else b""
 
 
 def inherit_parameters(
@@ -52,13 +53,19 @@ def inherit_parameters(
     if not overridden:
         return code, ()
     recorded: dict[str, object] = {}
-    with suppress(InvalidField):  # each missing value gets a note below
-        recorded = literal_values(code.path, _read_script(deployed, script_id(code.path.stem)))
+    imported = [file.text for file in read_files(deployed).values()][1:]
+    for text in (*imported, _read_script(deployed, script_id(code.path.stem))):  # the script's own value wins
+        with suppress(InvalidField):  # each missing value gets a note below
+            recorded |= literal_values(code.path, text)
+    defaults = literal_values(code.path, code.source)
+    for text in code.imports.values():
+        with suppress(InvalidField):  # the build reports the error
+            defaults = literal_values(code.path, text) | defaults
     inherited, notes = [], []
-    for name, value in literal_values(code.path, code.source).items():
+    for name, value in defaults.items():
         if name not in keep and overridden.get(name) == hash_value(value):
             try:
-                code = code._replace(source=with_parameters(code.path, code.source, {name: recorded[name]}))
+                code = set_parameters(code, {name: recorded[name]})
             except (KeyError, InvalidField):
                 notes.append(f"the world overrides {name} with a value that {code.path.name} cannot take")
             else:

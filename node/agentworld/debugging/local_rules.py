@@ -13,13 +13,14 @@ from agentworld.debugging.results import LocalFile
 from agentworld.embedded_source import read_entry
 from agentworld.migration_runs import ModuleMigrations
 from agentworld.modules import LoadedModule, ScriptSource, build_module, build_quietly, load_modules
-from agentworld.parameters import share, with_parameters
+from agentworld.parameters import set_parameters, share_among
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.genesis_modules import install_modules, with_new_version
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
+from agentworld_core.world.modules.provenance import release_of
 from agentworld_core.world.modules.sandbox import sections_of
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 from agentworld_core.world.state import StateDraft
@@ -32,7 +33,7 @@ _STUB_BYTES = 16  # a module that does not read the world has stubs at the start
 
 
 class Replacement(NamedTuple):
-    """A local file at one height. ``module`` is the code to run, which is ``deployed`` if the source is the same."""
+    """A local file at one height. ``module`` is the code to run, which can be ``deployed`` itself."""
 
     file: LocalFile
     module: GenesisModule
@@ -44,18 +45,21 @@ class Replacement(NamedTuple):
 
 
 class LocalRules:
-    """The files that the user has chosen. They are read now, and built when they are first needed."""
+    """The files that the user has chosen. They are read now, and built when they are first needed.
 
-    def __init__(self, files: Files = (), parameters: Mapping[str, object] | None = None):
+    A file with the deployed source runs as the deployed module. With ``rebuilds``, it runs as this release builds it.
+    """
+
+    def __init__(self, files: Files = (), parameters: Mapping[str, object] | None = None, *, rebuilds: bool = False):
+        self._rebuilds = rebuilds
         items = [files] if isinstance(files, str | Path) else list(files)
         loaded = load_modules(items)
-        values = share({code.path: code.source for code in loaded if isinstance(code, ScriptSource)}, parameters or {})
+        values = share_among([code for code in loaded if isinstance(code, ScriptSource)], parameters or {})
         self._given_names = frozenset(parameters or ())
         self._files: list[tuple[Path, LoadedModule]] = []
         for item, code in zip(items, loaded, strict=True):
             if isinstance(code, ScriptSource):
-                source = with_parameters(code.path, code.source, values[code.path])
-                self._files.append((code.path, code._replace(source=source)))
+                self._files.append((code.path, set_parameters(code, values[code.path])))
             else:
                 self._files.append((Path(str(item)), code))
         self.notes: dict[LocalFile, dict[str, None]] = defaultdict(dict)
@@ -68,7 +72,10 @@ class LocalRules:
         """Compare each file with the active module of the same id. Raises InvalidField if a file cannot be built."""
         table = open_table(tree)
         if self._latest is None or self._latest[0] is not table:
-            replacements = [_compare(path, code, tree, keep=self._given_names) for path, code in self._files]
+            replacements = [
+                _compare(path, code, tree, keep=self._given_names, rebuilds=self._rebuilds)
+                for path, code in self._files
+            ]
             ids = [item.file.module_id for item in replacements]
             if repeated := [module_id for module_id in ids if ids.count(module_id) > 1]:
                 raise InvalidField(f"two files are the module {repeated[0]}", field="modules", remedy="pass only one")
@@ -96,7 +103,7 @@ def install(tree: Tree, replacements: Iterable[Replacement]) -> Tree:
     return draft.tree()
 
 
-def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str]) -> Replacement:
+def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str], rebuilds: bool) -> Replacement:
     try:
         module = build_module(code, native=True)
     except InvalidField as error:
@@ -128,7 +135,13 @@ def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str
     module, _ = build_quietly(script, native=True)
     manifest = manifest_of(module, "modules")
     if content_id(module.code) == old["wasm_hash"] or has_source(deployed, script):
-        return Replacement(describe(status="deployed"), old_module, script, old_module, notes)
+        if not rebuilds or release_of(deployed) == release_of(module.code):
+            return Replacement(describe(status="deployed"), old_module, script, old_module, notes)
+        manifest["limits"] |= old.get("limits", {})
+        notes += (f"release {release_of(deployed)} has built the deployed module, so {path.name} was built again",)
+        return Replacement(
+            describe(status="deployed"), genesis_module(manifest, module.code), script, old_module, notes
+        )
     differences = _compare_parameters(path, module.code, deployed)
     # Another release may have adapted the same source differently for its interpreter.
     is_comparable = _functions_of(deployed).endswith(_functions_of(module.code)[_STUB_BYTES:])

@@ -119,11 +119,12 @@ _templates: BoundedDict[Hashable, tuple[ScriptSource, GenesisModule, tuple[Build
 def build_or_postpone(code: ScriptSource) -> GenesisModule:
     """Return a stand-in for a script's module if it certainly can be built, and otherwise build it."""
     with alone:
-        key = code.path, without_values(code.path, code.source), _imports_of(code)
+        imports = tuple((name, without_values(code.path, text)) for name, text in _imports_of(code))
+        key = code.path, without_values(code.path, code.source), imports
         module, found = None, tuple[BuildWarning, ...]()
         if (template := _templates.get(key)) is not None:
             built, module, found = template
-            if built.source != code.source:
+            if (built.source, built.imports) != (code.source, code.imports):
                 module = _create_stand_in(code, built, module)
         if module is None:
             module, found = build_quietly(code, native=False)
@@ -165,7 +166,8 @@ def _create_stand_in(code: ScriptSource, built: ScriptSource, module: GenesisMod
     stand_in += _encode_custom(DESCRIPTION, custom_section(module.code, DESCRIPTION))
     stand_in += _encode_custom(INITIAL_STATE, new.state)
     # The mark makes the hash unique. It also keeps the size, so that the limit on all modules of a genesis applies.
-    mark = (code.path.name.encode() + code.source).ljust(len(module.code) - len(stand_in), b"\0")
+    mark = content_id(repr((code.path.name, code.source, _imports_of(code))).encode()).encode()
+    mark = mark.ljust(len(module.code) - len(stand_in), b"\0")
     return _with_code(module, stand_in + _encode_custom(_MARK, mark))
 
 

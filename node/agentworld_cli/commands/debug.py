@@ -144,7 +144,7 @@ async def debug(
         if call_name is None:
             if dev_files and not files:
                 files = _select_active(dev_files, await state_at(world, genesis, latest))
-            rules = _load_rules(files, settings, is_required=True)
+            rules = _load_rules(files, settings, is_required=True, rebuilds=True)
             return await _check_history(world, genesis, rules=rules, first=start or 1, last=up_to or latest)
         rules = _load_rules(files, settings) if files else LocalRules()  # Report a wrong file before the long part.
         call, height = await resolve_target(world, call_name)
@@ -187,11 +187,14 @@ async def _save_rules(
     return Answer({"height": height, "modules": modules}, print_text)
 
 
-def _load_rules(files: list[Path], settings: list[str] | None, *, is_required: bool = False) -> LocalRules:
+def _load_rules(
+    files: list[Path], settings: list[str] | None, *, is_required: bool = False, rebuilds: bool = False
+) -> LocalRules:
     if not files and (is_required or settings):
         raise InvalidField("is required, because no file is known for this world", field="FILE", remedy=_FILE_REMEDY)
     by_file = parse_parameters(files, settings).values()
-    return LocalRules(files, parameters={name: value for values in by_file for name, value in values.items()})
+    parameters = {name: value for values in by_file for name, value in values.items()}
+    return LocalRules(files, parameters, rebuilds=rebuilds)
 
 
 def _check_range(context: typer.Context, files: list[Path], *, first: int, last: int | None, post_mortem: bool) -> None:
