@@ -155,8 +155,8 @@ def _set_in_files(files: Sequence[_File], name: str, value: object, found: list[
     if not changed:
         raise refused[0][1]
     first = changed[0]
-    for file, error in refused:
-        message = f"{name} is set in {first.name}, but keeps its value in this file: {error.message}"
+    for file, refusal in refused:
+        message = f"{name} is set in {first.name}, but keeps its value in this file: {refusal.message}"
         found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
     for file in changed[1:]:
         if repr(ast.literal_eval(file.parameters[name])) != repr(ast.literal_eval(first.parameters[name])):
