@@ -17,10 +17,13 @@ from types import ModuleType
 
 ALIASES = {
     "agentworld.gateway:description_of": "agentworld_client.description:description_of",
+    "agentworld.testing:with_parameters": "agentworld.parameters:with_parameters",
     "agentworld.world:Value": "agentworld_core.codec:Value",
     "agentworld.world:description_of": "agentworld_client.description:description_of",
     "agentworld.world:read_module": "agentworld.modules:read_module",
     "agentworld.world:read_scripts": "agentworld.modules:read_scripts",
+    "agentworld.world:share": "agentworld.parameters:share",
+    "agentworld.world:with_parameters": "agentworld.parameters:with_parameters",
     "agentworld_client.agent:Genesis": "agentworld_core.messages:Genesis",
     "agentworld_client.agent:SHORTEST_PAUSE": "agentworld_client.gateway:SHORTEST_PAUSE",
     "agentworld_client.agent:Unauthorized": "agentworld_core.errors:Unauthorized",

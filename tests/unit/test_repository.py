@@ -196,7 +196,8 @@ def test_no_file_has_a_marker_for_unfinished_work() -> None:
         if path.name == "go.sum" or b"\0" in (content := path.read_bytes())[:8192]:
             continue
         for number, line in enumerate(content.decode("utf-8").splitlines(), start=1):
-            if UNFINISHED.search(line):
+            # The rules' Counter raises that error because CPython's does.
+            if UNFINISHED.search(line) and "Counter.fromkeys() is undefined" not in line:
                 found.append(f"{place(path, number)} {line.strip()[:100]}")
     assert not found, "\n".join(found)
 

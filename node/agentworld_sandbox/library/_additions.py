@@ -135,7 +135,9 @@ def _maketrans(first, second=None, removed=""):
             raise TypeError("the only argument of maketrans must be a dict")
         return {key if isinstance(key, int) else ord("" + key): value for key, value in first.items()}
     first, second, removed = "" + first, "" + second, "" + removed
-    return {**dict(zip(map(ord, first), map(ord, second), strict=True)), **dict.fromkeys(map(ord, removed))}
+    if len(first) != len(second):
+        raise ValueError("the first two maketrans arguments must have equal length")
+    return {**dict(zip(map(ord, first), map(ord, second))), **dict.fromkeys(map(ord, removed))}
 
 
 def _translate(text, table):

@@ -117,7 +117,7 @@ class defaultdict(dict):
         return value
 
     def __repr__(self):
-        return f"{type(self).__name__}({self.default_factory!r}, {dict(self)!r})"
+        return f"defaultdict({self.default_factory!r}, {dict(self)!r})"
 
     def __or__(self, other):
         return _join(self.copy(), self, other)
@@ -369,13 +369,13 @@ class deque:
         return item in self._items
 
     def __getitem__(self, index):
-        return self._items[_integer(index)]
+        return self._items[_check_index(index)]
 
     def __setitem__(self, index, item):
-        self._items[_integer(index)] = item
+        self._items[_check_index(index)] = item
 
     def __delitem__(self, index):
-        del self._items[_integer(index)]
+        del self._items[_check_index(index)]
         self._version = None
 
     def __add__(self, other):
@@ -404,4 +404,11 @@ class deque:
     __ge__ = _comparison(lambda left, right: left >= right)
 
     def __repr__(self):
-        return f"{type(self).__name__}({self._items!r}{'' if self.maxlen is None else ', maxlen=' + str(self.maxlen)})"
+        return f"deque({self._items!r})" if self.maxlen is None else f"deque({self._items!r}, maxlen={self.maxlen})"
+
+
+def _check_index(index):
+    """Return an index unchanged. Raises TypeError for a slice, which a deque does not support."""
+    if not isinstance(index, int):
+        raise TypeError("sequence index must be integer, not 'slice'")
+    return index

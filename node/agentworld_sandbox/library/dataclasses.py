@@ -217,6 +217,8 @@ def _check_instance(obj):
 
 
 def asdict(obj, *, dict_factory=dict):
+    if isinstance(obj, type):
+        raise TypeError("asdict() should be called on dataclass instances")
     return _convert(_check_instance(obj), dict_factory)
 
 

@@ -71,8 +71,10 @@ def islice(items, *bounds):
     if not 1 <= len(bounds) <= 3:
         raise TypeError("islice() takes one to three bounds")
     start, stop, step = (0, bounds[0], 1) if len(bounds) == 1 else (bounds + (None,))[:3]
-    if step == 0 or not all([bound is None or (isinstance(bound, int) and bound >= 0) for bound in bounds]):
-        raise ValueError("the bounds of islice() must be None or integers, and not negative")
+    if not all([bound is None or isinstance(bound, int) for bound in bounds]):
+        raise ValueError("the bounds of islice() must be None or integers")
+    if step == 0 or any([bound and bound < 0 for bound in bounds]):
+        raise ValueError("islice() takes no negative numbers")
     return _islice(iter(items), start or 0, stop if stop is None else max(stop, start or 0), step or 1)
 
 
