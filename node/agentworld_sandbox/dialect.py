@@ -695,8 +695,11 @@ def _format_template(node: ast.JoinedStr, values: list[str], owner: str, typed: 
 
 def _early_text(field: ast.FormattedValue, string: ast.JoinedStr) -> str:
     """Return the function that takes a field's text before a later field can change its value, if that is possible."""
-    later = string.values[string.values.index(field) + 1 :]
-    if not any(isinstance(node, ast.Call) for part in later for node in ast.walk(part)):
+    later = [node for part in string.values[string.values.index(field) + 1 :] for node in ast.walk(part)]
+    # The answer must not depend on whether the fields are rewritten already, as they are when the source is restored.
+    specifications = [node.format_spec for node in later if isinstance(node, ast.FormattedValue)]
+    calls = [node for node in later if isinstance(node, ast.Call | ast.JoinedStr) and node not in specifications]
+    if all(getattr(getattr(node, "func", None), "id", "").startswith(RESERVED_PREFIX) for node in calls):
         return ""
     if field.conversion < 0:  # a list or a dict takes no format specification
         return "" if field.format_spec else generated_name("f")
