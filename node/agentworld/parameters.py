@@ -195,10 +195,8 @@ def _replace_value(file: _File, name: str, value: object) -> _File:
     lines, tree = _parse(file.name, file.source)
     overrides = read_overrides(file.source)
     old, declared = parameters_in(tree)[name]
-    if (
-        sum(isinstance(node, ast.Name) and (node.id, type(node.ctx)) == (name, ast.Store) for node in ast.walk(tree))
-        > 1
-    ):
+    assigned = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store]
+    if assigned.count(name) > 1:
         remedy = "to use it as a parameter, assign it only once"
         raise script_error(file.name, old.lineno, f"{name} is assigned more than once", remedy)
     try:

@@ -131,7 +131,7 @@ def _rsplit(text, sep=None, maxsplit=-1):
 
 def _maketrans(first, second=None, removed=""):
     if second is None:
-        if not isinstance(first, dict) or removed != "":
+        if type(first) is not dict or removed != "":
             raise TypeError("the only argument of maketrans must be a dict")
         return {key if isinstance(key, int) else ord("" + key): value for key, value in first.items()}
     first, second, removed = "" + first, "" + second, "" + removed

@@ -51,7 +51,7 @@ def dumps(
     obj, *, skipkeys=False, ensure_ascii=True, indent=None, separators=None, default=None, sort_keys=False
 ):
     comma, colon = (", " if indent is None else ",", ": ") if separators is None else separators
-    step = " " * indent if isinstance(indent, int) else indent
+    step = indent if indent is None or isinstance(indent, str) else " " * indent
     comma, colon = "" + comma, "" + colon
 
     def encode(value, newline):

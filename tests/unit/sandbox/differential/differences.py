@@ -30,7 +30,9 @@ def _fails(code: str, *errors: str) -> Callable[[Result], object]:
 
 
 def _has_other_digits(result: Result) -> bool:
-    if not re.search(r"\*\*|\bpow\(|math\.(?!sqrt|fsum|hypot|dist|fmod|remainder|ldexp)", result.code):
+    if not re.search(
+        r"/=? \(complex|complex.* /|\*\*|\bpow\(|math\.(?!sqrt|fsum|hypot|dist|fmod|remainder|ldexp)", result.code
+    ):
         return False
     pairs = zip(_FLOAT.findall(result.cpython), _FLOAT.findall(result.sandbox), strict=False)
     is_close = all(math.isclose(float(left), float(right), rel_tol=1e-12, abs_tol=1e-15) for left, right in pairs)
@@ -68,8 +70,17 @@ def _depends_on_version(result: Result) -> bool:
 
 
 def _has_huge_size(result: Result) -> bool:
-    is_huge = re.search(r"2\*\*(31|70)|\(-?NOW\)", result.code) and not re.search(r"\[\(|^range\(", result.code)
+    if result.sandbox == "!MemoryError":
+        return len(result.cpython) > 2**23
+    is_huge = re.search(r"2\*\*(31|70)|\(-?NOW\)", result.code) and not re.search(r"\)\[\(|^range\(", result.code)
     return bool(is_huge) and "!OverflowError" in (result.cpython, result.sandbox)
+
+
+def _is_unsupported_complex(result: Result) -> bool:
+    if "complex" not in result.code:
+        return False
+    is_refused = _fails(r"^complex\(.*(real|imag)=|f'|format", "!TypeError")(result)
+    return bool(is_refused or _fails(r"(\*\*|pow).*(inf|nan)", "!")(result) or _has_other_digits(result))
 
 
 DIFFERENCES = (
@@ -78,8 +89,8 @@ DIFFERENCES = (
         "The keys or items of a dict", _fails(r"\) ?[-&|^]=? \(\{.*(keys|items)\(\)\)|[-&|^]= \(\{", "!TypeError")
     ),
     Difference("`sum` compensates"),
-    Difference("The last digits", _has_other_digits),
-    Difference("`statistics` has"),
+    Difference("The last digits", lambda result: "complex" not in result.code and _has_other_digits(result)),
+    Difference("`statistics` has", _fails(r"^statistics.*(inf|nan)", "!ValueError")),
     Difference("Digits are"),
     Difference("These are missing", _fails(r"\.(hex|fromhex|mapping)\b", "!AttributeError")),
     Difference("`math.log` "),
@@ -91,7 +102,15 @@ DIFFERENCES = (
     Difference("Where the versions of CPython", _depends_on_version, False),
     Difference("The text of an exception", _has_other_default_text, False),
     Difference("Encodings are", is_imitated=False),
-    Difference("Complex numbers", _fails(r"^complex\(.*(real|imag)=|(f'|format).*complex", "!TypeError"), False),
+    Difference("Complex numbers", _is_unsupported_complex, False),
+    Difference(
+        "`issuperset` reads",
+        lambda result: (
+            re.search(r"issuperset.*(iter\(|letter)", result.code)
+            and result.cpython[:5] == result.sandbox[:5] == "False"
+        ),
+        False,
+    ),
     Difference("`copy` cannot", _fails(r"copy\(\((iter\(|\(letter)", "!TypeError"), False),
     Difference(
         "Values without a total order",

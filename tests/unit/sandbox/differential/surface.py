@@ -92,7 +92,7 @@ _TAKES_SIZE = re.compile(
 )
 """Operations whose work grows with an integer. They get no large one, and the combinatorial ones only tiny ones."""
 _COMBINATORIAL = re.compile(r"product|permutations|combinations")
-_SET_OPERATOR = re.compile(r" ([&^<>=-]=?|\|) \{1\}")
+_SET_OPERATOR = re.compile(r" ([&^<>|-]=?|==) \{1\}")
 _OPERATIONS_PER_BUILD = 500
 
 
