@@ -29,6 +29,7 @@ from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.util.heap import tune_malloc
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
+from agentworld_node.util.parent import PARENT_VARIABLE
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
 
@@ -151,7 +152,7 @@ def _read_config_with_roles(path: Path, roles: str | None) -> NodeConfig:
 def _refuse_copy(config: Path) -> None:
     """Raise InvalidField if the user starts a node of a copied world directory without a supervisor."""
     node_dir = config.resolve().parent
-    if node_dir.parent.name == "nodes" and "AGENTWORLD_PARENT_PID" not in os.environ:
+    if node_dir.parent.name == "nodes" and PARENT_VARIABLE not in os.environ:
         from agentworld_supervisor.instance import check_claimed  # It would stay in the memory of every node.
 
         check_claimed(node_dir)

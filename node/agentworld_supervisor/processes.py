@@ -22,11 +22,11 @@ from pathlib import Path
 from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_core.backoff import Backoff
 from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
+from agentworld_node.util.parent import PARENT_VARIABLE
 from agentworld_supervisor.files import write_file
 
 log = logging.getLogger(__name__)
 
-PARENT_VARIABLE = "AGENTWORLD_PARENT_PID"
 STOP_TIMEOUT_SECONDS = 25.0
 FIRST_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 15.0
