@@ -1,7 +1,7 @@
 """Keep ``from agentworld import *`` from replacing a script's own functions with newer names of the rule API.
 
 A script that was written before these names existed may define or import its own ``shuffle`` above the star import.
-This file protects such a function in CPython. For MicroPython, ``agentworld_sandbox.dialect`` rewrites the statement.
+This file protects such a function in CPython. For MicroPython, ``agentworld_sandbox.rewrites`` adapts the statement.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Bridge the differences between Python and MicroPython, the interpreter inside rule modules.
+"""Parse rule scripts, and reject code that MicroPython, the interpreter inside rule modules, would not run as CPython.
 
-``check`` and ``check_library`` reject code that MicroPython cannot run, or would run differently, with an error that
-names the line and a remedy. ``adapt`` rewrites some unsupported syntax into equivalent code. No rewrite adds or removes
-a line, so errors at run time name the right line of the user's script.
+``check`` and ``check_library`` raise an error that names the line and a remedy. Syntax that has an equivalent in
+MicroPython is accepted here, and replaced by ``rewrites``.
 """
 
 from __future__ import annotations
@@ -11,26 +10,21 @@ import ast
 import builtins
 import difflib
 import functools
-import io
 import re
-import tokenize
-import typing
-import unicodedata
-from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 
 from agentworld_client.rule_names import parse_module, suggest_name
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.generated_names import RESERVED_PREFIX, generated_name
+from agentworld_core.world.modules.generated_names import RESERVED_PREFIX
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
-from agentworld_core.world.modules.script_names import Namespace, imported_module, is_package
+from agentworld_core.world.modules.script_names import Namespace
+from agentworld_sandbox.rewrites import NEWER_API_NAMES
 from agentworld_sandbox.script_calls import certain_spellings
 from agentworld_sandbox.script_errors import raise_errors
-from agentworld_sandbox.script_imports import IO_REMEDY, MODULE_ALIASES, check_members, find_defined_names
+from agentworld_sandbox.script_imports import IO_REMEDY, check_members, find_defined_names
 from agentworld_sandbox.script_types import walk_evaluated
+from agentworld_sandbox.source_edits import STRING_OR_COMMENT, Edits
 
-_NEWER_API_NAMES = ("choice", "gauss", "randint", "random", "sample", "sha256", "shuffle", "uniform", "view")
-"""The same as ``agentworld.star_import.NEWER_API_NAMES``, which this package cannot import."""
 # The remedy for each built-in function that rules must not call.
 _FORBIDDEN_CALLS = {
     "id": "compare with `is`: memory addresses are not deterministic",
@@ -75,7 +69,6 @@ _UNSUPPORTED_METHODS = frozenset({
     "__bytes__", "__ceil__", "__class_getitem__", "__del__", "__floor__", "__getattribute__", "__index__",
     "__init_subclass__", "__round__", "__set_name__", "__trunc__",
 })  # fmt: skip
-_NAMES_IN_TYPING_STUB = frozenset({"Generic", "Protocol", "TYPE_CHECKING", "TypedDict", "cast"})
 # The remedies for names in ``typing`` that our stub of that module cannot imitate.
 _TYPING_REMEDIES = {
     "NamedTuple": "use collections.namedtuple or a dataclass",
@@ -91,10 +84,6 @@ _RULE_SIGNATURES = {
     "every_beat": (1, "the state", "state"),
     "migration": (1, "the state", "state"),
 }
-
-
-_STRING_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL)
-_ESCAPE = re.compile(rb"\\(?:N\{([^}]*)\}|.)", re.DOTALL)
 
 
 def parse(name: str, source: bytes) -> tuple[bytes, ast.Module]:
@@ -134,7 +123,7 @@ def _find_too_deep_line(text: str) -> int:
     This is a binary search for the shortest prefix of the script that is both syntactically complete and too deep. If
     the prefix at a midpoint is incomplete, the search tries the following lines until one is complete.
     """
-    code_only = _STRING_OR_COMMENT.sub(lambda match: b"\n" * match[0].count(b"\n"), text.encode())
+    code_only = STRING_OR_COMMENT.sub(lambda match: b"\n" * match[0].count(b"\n"), text.encode())
     lines, ends, depth = text.split("\n"), list[int](), 0
     for number, line in enumerate(code_only.split(b"\n"), 1):
         depth += sum(map(line.count, (b"(", b"[", b"{"))) - sum(map(line.count, (b")", b"]", b"}")))
@@ -174,7 +163,7 @@ def find_longest_construct(name: str, text: bytes) -> tuple[int, InvalidField]:
     MicroPython limits the distance of a jump, and does not report which construct exceeded it. Returns the length of
     that construct in source bytes, and an error that names its line.
     """
-    offsets, (_, tree) = _Edits(text), parse(name, text)
+    offsets, (_, tree) = Edits(text), parse(name, text)
     jumps = (ast.If, ast.For, ast.While, ast.Try, ast.With, ast.IfExp, ast.BoolOp, ast.Compare)
     constructs = [node for node in ast.walk(tree) if isinstance(node, jumps)]
     length, line = max(
@@ -247,7 +236,7 @@ def check_with_statements(name: str, text: bytes, tree: ast.Module) -> None:
     statements = [node for node in ast.walk(tree) if isinstance(node, ast.With)]
     if not statements:
         return
-    code, offsets = _STRING_OR_COMMENT.sub(lambda match: b" " * len(match[0]), text), _Edits(text)
+    code, offsets = STRING_OR_COMMENT.sub(lambda match: b" " * len(match[0]), text), Edits(text)
     for node in statements:
         last = node.items[-1]
         header = code[offsets.start(node) : offsets.start(last.optional_vars or last.context_expr)]
@@ -472,344 +461,8 @@ def _find_undefined_names(name: str, tree: ast.Module) -> Iterator[InvalidField]
     for first in () if "*" in defined else first_uses.values():
         suggestions = difflib.get_close_matches(first.id, defined, 1)
         remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
-        if first.id in (*_RULE_SIGNATURES, *_NEWER_API_NAMES, "chance", "emit", "refuse", "start"):
+        if first.id in (*_RULE_SIGNATURES, *NEWER_API_NAMES, "chance", "emit", "refuse", "start"):
             remedy = f"add `from agentworld import {first.id}`"
         elif first.id in find_defined_names(ast.walk(tree)):
             remedy = "move it out of `if TYPE_CHECKING:`, or write the type in quotes"
         yield script_error(name, first.lineno, f"{first.id} is not defined", remedy)
-
-
-class _Edits:
-    """A list of edits to source code, addressed by byte offsets into the original and applied together.
-
-    Comments are always removed, because a module's source is public. They are also blanked out in the working copy, so
-    that a search for a token does not find it in a comment.
-    """
-
-    def __init__(self, text: bytes) -> None:
-        self._line_offsets = [0]
-        for line in text.split(b"\n"):
-            self._line_offsets.append(self._line_offsets[-1] + len(line) + 1)
-        self._edits: list[tuple[int, int, int, bytes]] = []
-        for token in tokenize.generate_tokens(io.StringIO(text.decode()).readline):
-            if token.type == tokenize.COMMENT:  # a comment extends to the end of its line
-                size, end = len(token.string.encode()), self._line_offsets[token.start[0]] - 1
-                self.insert(end - size, b"", replaces=size)
-                text = text[: end - size] + b" " * size + text[end:]
-        self._text = text
-        for match in _STRING_OR_COMMENT.finditer(text):
-            if match[2] and not set((match[1] or b"").lower()) & set(b"rb"):
-                self._replace_named_escapes(match.start(3), match[3])
-
-    def _replace_named_escapes(self, start: int, text: bytes) -> None:
-        """Replace named escapes in a string literal, such as the one for ``DEGREE SIGN``, with their code points."""
-        for escape in _ESCAPE.finditer(text):
-            if escape[1]:
-                number = f"\\U{ord(unicodedata.lookup(escape[1].decode())):08x}"
-                self.insert(start + escape.start(), number.encode(), replaces=len(escape[0]))
-
-    def start(self, node: ast.expr | ast.stmt | ast.arg | ast.keyword) -> int:
-        """Return the byte offset at which a node starts."""
-        return self._line_offsets[node.lineno - 1] + node.col_offset
-
-    def end(self, node: ast.expr | ast.stmt | ast.arg | ast.keyword) -> int:
-        """Return the byte offset just after a node."""
-        return self._line_offsets[(node.end_lineno or node.lineno) - 1] + (node.end_col_offset or 0)
-
-    def insert(self, offset: int, new: bytes, *, replaces: int = 0) -> None:
-        """Insert text at an offset, replacing ``replaces`` bytes. Insertions at the same offset keep their order."""
-        self._edits.append((offset, len(self._edits) + 1, replaces, new))
-
-    def insert_closing(self, offset: int, new: bytes) -> None:
-        """Insert closing text at an offset. At the same offset, later insertions come first, so that brackets nest."""
-        self._edits.append((offset, -len(self._edits) - 1, 0, new))
-
-    def add_argument(self, call: ast.Call, new: bytes) -> None:
-        """Append an argument to a call."""
-        last = max(
-            [self.end(argument) for argument in (*call.args, *(keyword.value for keyword in call.keywords))], default=0
-        )
-        end = self.end(call) - 1
-        self.insert_closing(end, new if b"," in self._text[last:end] else b", " + new)
-
-    def find_before(self, offset: int, token: bytes) -> int:
-        """Return the offset of the last occurrence of ``token`` before ``offset``."""
-        return self._text.rindex(token, 0, offset)
-
-    def find_after(self, offset: int, token: bytes) -> int:
-        """Return the offset of the first occurrence of ``token`` at or after ``offset``."""
-        return self._text.index(token, offset)
-
-    def apply(self) -> bytes:
-        """Apply all edits, and return the new source."""
-        parts, last = [], 0
-        for offset, _, replaces, new in sorted(self._edits):
-            if offset < last:  # this edit is inside a range that was replaced
-                continue
-            parts += [self._text[last:offset], new]
-            last = offset + replaces
-        return b"".join([*parts, self._text[last:]])
-
-
-def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set, *, is_sorted: bool) -> None:
-    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``spread(([a, Star(b)]))``.
-
-    ``is_sorted`` says that the order of the result does not matter.
-    """
-    stars = [element for element in node.elts if isinstance(element, ast.Starred)]
-    if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
-        return
-    start, end = edits.start(node), edits.end(node)
-    if isinstance(node, ast.Set) and not is_sorted:
-        # The items pass through a list, because a set would order each Star by its memory address.
-        edits.insert(start, f"{{_item for _item in {generated_name('spread')}([".encode(), replaces=1)
-        edits.insert(end - 1, b"])")
-    else:
-        # The outer parentheses separate the name from a keyword, so that ``return[*a]`` does not become one name.
-        edits.insert(start, f"({generated_name('spread')}((".encode())
-        edits.insert_closing(end, b")))")
-    for star in stars:
-        edits.insert(edits.start(star), f"{generated_name('Star')}(".encode(), replaces=1)
-        edits.insert_closing(edits.end(star), b")")
-
-
-def _rewrite_unpacking(edits: _Edits, node: ast.Dict) -> None:
-    """Rewrite ``{**a}`` to ``merge({Rest(): a})``. The interpreter merges the value of that key."""
-    edits.insert(edits.start(node), f"({generated_name('merge')}(".encode())
-    edits.insert_closing(edits.end(node), b"))")
-    for key, value in zip(node.keys, node.values, strict=True):
-        if key is None:
-            edits.insert(
-                edits.find_before(edits.start(value), b"**"), f"{generated_name('Rest')}():".encode(), replaces=2
-            )
-
-
-def _remove_slash(edits: _Edits, node: ast.arguments) -> None:
-    """Rewrite ``def f(a, /)`` to ``def f(a)``."""
-    posonly_defaults = len(node.defaults) - len(node.args)
-    last = node.defaults[posonly_defaults - 1] if posonly_defaults > 0 else node.posonlyargs[-1]
-    slash = edits.find_after(edits.end(last), b"/")
-    edits.insert(edits.find_before(slash, b","), b"", replaces=1)
-    edits.insert(slash, b"", replaces=1)
-
-
-def _find_sorted_arguments(tree: ast.Module) -> Iterator[ast.expr]:
-    """Yield the argument of each call of ``sorted`` that has no key."""
-    for node in ast.walk(tree):
-        match node:
-            case ast.Call(func=ast.Name(id="sorted"), args=[items], keywords=[] | [ast.keyword(arg="reverse")]):
-                yield items
-
-
-def _rewrite_import(edits: _Edits, node: ast.ImportFrom) -> None:
-    """Give one of our modules its flat name, or make ``from agentworld import *`` keep the script's own names.
-
-    ``agentworld.star_import`` explains the second case.
-    """
-    if node.level:
-        return
-    if node.module in MODULE_ALIASES:
-        module_offset = edits.find_after(edits.start(node), node.module.encode())
-        edits.insert(module_offset, MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
-    elif node.module == "agentworld" and node.names[0].name == "*":
-        own_names = f"{{name: globals()[name] for name in {_NEWER_API_NAMES!r} if name in globals()}}"
-        edits.insert(edits.start(node), f"_own_names_of_script = {own_names}; ".encode())
-        edits.insert_closing(edits.end(node), b"; globals().update(_own_names_of_script)")
-
-
-def _rewrite_star_import(edits: _Edits, node: ast.ImportFrom, namespace: Namespace) -> None:
-    """Replace the star in an import from a local module with the names in its ``__all__``, which MicroPython ignores.
-
-    The import of a plain file stays if the star already takes all these names, so that such a script keeps its hash.
-    The stub of ``typing`` creates most names on demand, so the file also imports each of those that it evaluates.
-    """
-    if node.names[0].name != "*":
-        return
-    module = imported_module(node, namespace.key)
-    if source := namespace.open(module):
-        names = source.find_exports() or []
-        if names and ("." in source.key or any(name.startswith("_") for name in names)):
-            edits.insert(edits.end(node) - 1, f" {', '.join(names)}".encode(), replaces=1)
-    elif MODULE_ALIASES.get(module, module) == "typing":
-        nodes = walk_evaluated(namespace.tree)
-        used = {part.id for part in nodes if isinstance(part, ast.Name)} - find_defined_names(nodes)
-        if names := sorted(used.intersection(typing.__all__) - _NAMES_IN_TYPING_STUB):
-            edits.insert_closing(edits.end(node), f"; from typing import {', '.join(names)}".encode())
-
-
-def _rewrite_submodule_import(edits: _Edits, node: ast.Import, namespace: Namespace) -> None:
-    """Rewrite ``import a.b as c`` to ``from a import b as c``, which works in a circular import in MicroPython too."""
-    match node.names:
-        case [ast.alias(module, str(name))] if "." in module and node.lineno == node.end_lineno:
-            package, _, member = module.rpartition(".")
-            if module in namespace.modules and namespace.resolve_member(package, member) == module:
-                start, end = edits.start(node), edits.end(node)
-                edits.insert(start, f"from {package} import {member} as {name}".encode(), replaces=end - start)
-
-
-def _declare_package(edits: _Edits, namespace: Namespace, length: int) -> None:
-    """Set ``__path__`` in an ``__init__.py``, which MicroPython loads as a plain file because it has no directories.
-
-    No line can be added at the top. So the statement precedes each import, which may need it, and ends the file.
-    """
-    statement = f"globals()['__path__'] = {namespace.key.rpartition('.')[0].replace('.', '/')!r}"
-    for node in ast.walk(namespace.tree):
-        if isinstance(node, ast.Import | ast.ImportFrom) and getattr(node, "module", "") != "__future__":
-            edits.insert(edits.start(node), f"{statement}; ".encode())
-    edits.insert(length, f"\n{statement}\n".encode())
-
-
-def _field_entry(node: ast.AnnAssign) -> str:
-    """Return a class's field as an entry of the ``__annotations__`` tuple that library/dataclasses.py reads.
-
-    The entry is a quoted name and a comma. It is empty for a ClassVar, which is not a field.
-    """
-    kind = ast.unparse(node.annotation).strip("'\"").partition("[")[0].rpartition(".")[2]
-    if kind == "ClassVar":
-        return ""
-    if kind == "KW_ONLY":
-        return '"*",'
-    marker = "!" if kind == "InitVar" else ""
-    return f'"{marker}{ast.unparse(node.target)}",'
-
-
-def _format_template(node: ast.JoinedStr, values: list[str], owner: str, typed: Collection[ast.AST]) -> str:
-    """Convert an f-string to a template for ``str.format``, and append the source of its arguments to ``values``."""
-    parts = []
-    for part in node.values:
-        if isinstance(part, ast.Constant):
-            parts.append(str(part.value).replace("{", "{{").replace("}", "}}"))
-        elif isinstance(part, ast.FormattedValue):
-            code = ast.unparse(part.value)
-            copy = ast.parse(code)
-            pairs = zip(ast.walk(part.value), list(ast.walk(copy))[2:], strict=False)  # skip the module and statement
-            adapted = adapt(code.encode(), copy, owner, typed={new for old, new in pairs if old in typed})
-            values.append(f"{_early_text(part, node)}({adapted.decode()})")
-            spec = ""
-            if isinstance(part.format_spec, ast.JoinedStr):
-                spec = _format_template(part.format_spec, values, owner, typed)
-            conversion = "" if part.conversion < 0 else f"!{chr(part.conversion)}"
-            parts.append("{" + conversion + (f":{spec}" if spec else "") + "}")
-    return "".join(parts)
-
-
-def _early_text(field: ast.FormattedValue, string: ast.JoinedStr) -> str:
-    """Return the function that takes a field's text before a later field can change its value, if that is possible."""
-    later = [node for part in string.values[string.values.index(field) + 1 :] for node in ast.walk(part)]
-    # The answer must not depend on whether the fields are rewritten already, as they are when the source is restored.
-    specifications = [node.format_spec for node in later if isinstance(node, ast.FormattedValue)]
-    calls = [node for node in later if isinstance(node, ast.Call | ast.JoinedStr) and node not in specifications]
-    if all(getattr(getattr(node, "func", None), "id", "").startswith(RESERVED_PREFIX) for node in calls):
-        return ""
-    if field.conversion < 0:  # a list or a dict takes no format specification
-        return "" if field.format_spec else generated_name("f")
-    return generated_name("s" if field.conversion == ord("s") else "r")
-
-
-def _walk_with_owner(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, str]]:
-    """Walk a syntax tree without entering f-strings, and yield each node with the name of its enclosing class."""
-    queue = deque([(tree, owner)])
-    while queue:
-        node, owner = queue.popleft()
-        yield node, owner
-        owner = node.name.lstrip("_") if isinstance(node, ast.ClassDef) else owner
-        if not isinstance(node, ast.JoinedStr):
-            queue.extend((child, owner) for child in ast.iter_child_nodes(node))
-
-
-def _private_name_offset(edits: _Edits, node: ast.AST) -> int | None:
-    """Return the offset of a node's name if it needs private name mangling, as ``__gold`` does, or else None."""
-    if isinstance(node, ast.Attribute):
-        name, offset = node.attr, edits.end(node) - len(node.attr.encode())
-    elif isinstance(node, ast.Name):
-        name, offset = node.id, edits.start(node)
-    elif isinstance(node, ast.FunctionDef):
-        name, offset = node.name, edits.find_after(edits.start(node), node.name.encode())
-    elif isinstance(node, ast.arg):
-        name, offset = node.arg, edits.start(node)
-    else:
-        return None
-    return offset if name.startswith("__") and not name.endswith("__") else None
-
-
-def _add_payload_schemas(edits: _Edits, namespace: Namespace) -> None:
-    """Add each rule's schema to its ``@on`` call as ``payload=``, because MicroPython does not keep annotations."""
-    signatures = Signatures("", namespace.tree, namespace)
-    for rule, call in rules_for_actions(namespace.tree):
-        if payload := signatures.payload(rule):
-            edits.add_argument(call, f"payload={payload!r}".encode())
-
-
-def _rewrite_class(edits: _Edits, node: ast.ClassDef) -> None:
-    """List the fields of a class, and replace the ``total=`` of a TypedDict with a base class that has no effect."""
-    for keyword in node.keywords:
-        start, end = edits.start(keyword), edits.end(keyword)
-        edits.insert(
-            start,
-            generated_name("object").encode() + b"\n" * ((keyword.end_lineno or 0) - keyword.lineno),
-            replaces=end - start,
-        )
-    fields = [s for s in node.body if isinstance(s, ast.AnnAssign) and isinstance(s.target, ast.Name)]
-    if fields:
-        names = "".join(map(_field_entry, fields))
-        edits.insert(edits.start(fields[0]), f"__annotations__ = ({names}); ".encode())
-
-
-def adapt(
-    text: bytes,
-    tree: ast.Module,
-    owner: str = "",
-    *,
-    namespace: Namespace | None = None,
-    typed: Collection[ast.AST] = (),
-) -> bytes:
-    """Return the source without comments, and with the syntax that MicroPython lacks rewritten.
-
-    This covers packages, f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, private name mangling, the fields of
-    dataclasses and named character escapes. If the source is an expression from an f-string, ``owner`` is the name of
-    its enclosing class. ``namespace`` resolves the file's imports, and ``typed`` comes from ``find_typed_operands``.
-    """
-    edits, namespace = _Edits(text), namespace or Namespace(tree)
-    if is_package(namespace.key):
-        _declare_package(edits, namespace, len(text))
-    _add_payload_schemas(edits, namespace)
-    sorted_arguments = set(_find_sorted_arguments(tree))
-    for node, class_name in _walk_with_owner(tree, owner):
-        if isinstance(node, ast.expr) and node in typed:
-            edits.insert(edits.start(node), f"({generated_name('typed')}(".encode())
-            edits.insert_closing(edits.end(node), b"))")
-        if class_name and (offset := _private_name_offset(edits, node)) is not None:
-            edits.insert(offset, f"_{class_name}".encode())
-        if isinstance(node, ast.JoinedStr):
-            values: list[str] = []
-            start, end = edits.start(node), edits.end(node)
-            new = f"{_format_template(node, values, class_name, typed)!r}.format({', '.join(values)})"
-            line_breaks = "\n" * text.count(b"\n", start, end)
-            edits.insert(start, f"({new}{line_breaks})".encode(), replaces=end - start)
-        elif isinstance(node, ast.List | ast.Tuple | ast.Set):
-            _rewrite_starred(edits, node, is_sorted=node in sorted_arguments)
-        elif isinstance(node, ast.ImportFrom):
-            _rewrite_import(edits, node)
-            _rewrite_star_import(edits, node, namespace)
-        elif isinstance(node, ast.Import):
-            _rewrite_submodule_import(edits, node, namespace)
-        elif isinstance(node, ast.Dict) and None in node.keys:
-            _rewrite_unpacking(edits, node)
-        elif isinstance(node, ast.arguments) and node.posonlyargs:
-            _remove_slash(edits, node)
-        elif isinstance(node, ast.ClassDef):
-            _rewrite_class(edits, node)
-    return edits.apply()
-
-
-def parse_adapted(text: bytes) -> ast.Module:
-    """Parse the result of ``adapt``. An assigned ``{**a}`` gets its original form back, for the checks of the build."""
-    tree = ast.parse(text)
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Assign | ast.AnnAssign):
-            match node.value:
-                case ast.Call(func=ast.Name(id=name), args=[ast.Dict() as items]) if name == generated_name("merge"):
-                    rest = f"{generated_name('Rest')}()"
-                    items.keys = [key if key and ast.unparse(key) != rest else None for key in items.keys]
-                    node.value = items
-    return tree

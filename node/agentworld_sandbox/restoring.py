@@ -1,4 +1,4 @@
-"""Undo ``dialect.adapt``, so that the source in a module runs in CPython and can be built again.
+"""Undo ``rewrites.adapt``, so that the source in a module runs in CPython and can be built again.
 
 Comments are lost, and a few rewrites stay because they are plain Python. Every statement keeps its line.
 """
@@ -14,7 +14,7 @@ from itertools import accumulate
 
 from agentworld_core.world.modules.generated_names import earlier_name, generated_name, with_earlier_names
 from agentworld_core.world.modules.rule_schema import rules_for_actions
-from agentworld_sandbox.dialect import adapt
+from agentworld_sandbox.rewrites import adapt
 from agentworld_sandbox.script_imports import MODULE_ALIASES
 
 _ADDED_STATEMENTS = re.compile(

@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import Any
 
 from agentworld_client.build_warnings import BuildWarning, limit_warnings
-from agentworld_sandbox.dialect import parse_adapted
 from agentworld_sandbox.event_checks import check_subscriptions
 from agentworld_sandbox.lost_writes import find_lost_writes
 from agentworld_sandbox.migration_checks import CallScript, check_migrations
+from agentworld_sandbox.rewrites import parse_adapted
 from agentworld_sandbox.script_imports import find_hidden_files
 
 

@@ -52,9 +52,11 @@ def pytest_sessionstart() -> None:
     """Give the private functions that have moved their old places back."""
     from agentworld_cli.commands import down
     from agentworld_node.node import Node
+    from agentworld_sandbox import dialect, rewrites
     from agentworld_supervisor.final_backup import describe_missing
 
     down._incomplete_backup_warning = describe_missing
+    dialect.adapt, dialect.parse_adapted = rewrites.adapt, rewrites.parse_adapted
     Node.not_ready = lambda node: node.health.not_ready()
 
 

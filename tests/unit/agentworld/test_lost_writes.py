@@ -2,7 +2,7 @@
 
 import pytest
 
-from agentworld_sandbox import dialect
+from agentworld_sandbox import dialect, rewrites
 from agentworld_sandbox.lost_writes import find_lost_writes
 from tests.unit.agentworld.global_objects import CASES, SHARED, create_script
 
@@ -74,7 +74,8 @@ def test_exactly_the_lost_writes_are_reported(name, layout):
     source = create_script([(CASES | MORE_CASES)[name]]).replace(IMPORTS["flat"][1], imports)
     files = {f"{folder}case.py": source, f"{folder}shared.py": f"{SHARED}from agentworld import rows\nT = rows('t')\n"}
     trees = {
-        file: dialect.parse_adapted(dialect.adapt(*dialect.parse(file, text.encode()))) for file, text in files.items()
+        file: rewrites.parse_adapted(rewrites.adapt(*dialect.parse(file, text.encode())))
+        for file, text in files.items()
     }
     lines = enumerate(source.splitlines(), 1)
     expected = [(f"{folder}case.py", number) for number, line in lines if "# lost" in line]

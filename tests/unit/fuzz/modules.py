@@ -14,7 +14,7 @@ from agentworld_core.world.modules.output import OutputParser, Trigger, encode_i
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from agentworld_sandbox import WasmSandbox, dialect
+from agentworld_sandbox import WasmSandbox, dialect, rewrites
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "modules"
 ACTIONS: dict[str, tuple[str, dict[str, Value]]] = {
@@ -69,7 +69,7 @@ def module_decoders(make: DecoderFactory) -> list[Any]:
 def _take_script(data: bytes) -> None:
     text, tree = dialect.parse("lake.py", data)
     dialect.check("lake.py", tree)
-    changed = dialect.adapt(text, tree)
+    changed = rewrites.adapt(text, tree)
     ast.parse(changed)
     assert changed.count(b"\n") == text.count(b"\n"), "errors would name other lines"
 
