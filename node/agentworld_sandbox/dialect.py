@@ -11,7 +11,7 @@ import builtins
 import difflib
 import functools
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from agentworld_client.rule_names import parse_module, suggest_name
 from agentworld_core.errors import InvalidField
@@ -174,9 +174,9 @@ def find_longest_construct(name: str, text: bytes) -> tuple[int, InvalidField]:
     )
 
 
-def _check_breakpoints(name: str, tree: ast.Module) -> None:
+def _check_breakpoints(name: str, nodes: Sequence[ast.AST]) -> None:
     """Raise InvalidField for a call of ``breakpoint``, which could not stop in a module."""
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "breakpoint":
             remedy = "remove it to deploy; it stops in `agentworld debug`, World(..., native=True) and testing.call"
             raise script_error(name, node.lineno, "breakpoint() works only in a native run", remedy)
@@ -193,21 +193,22 @@ def check(name: str, tree: ast.Module, *, native: bool = False, namespace: Names
 
 def _find_errors(name: str, namespace: Namespace, *, native: bool) -> Iterator[InvalidField]:
     tree = namespace.tree
-    for node in ast.walk(tree):
+    nodes = list(ast.walk(tree))
+    for node in nodes:
         if problem := _explain_unsupported(node):
             yield script_error(name, node.lineno, *problem)  # type: ignore[attr-defined]
         if isinstance(node, ast.FunctionDef):
             _check_parameters(name, node)
     check_members(name, namespace)
-    _check_views(name, tree)
-    yield from _find_unknown_api_names(name, tree)
-    if not any(type(node).__name__ in _UNSUPPORTED_SYNTAX for node in ast.walk(tree)):  # it may define names
+    _check_views(name, tree, nodes)
+    yield from _find_unknown_api_names(name, nodes)
+    if not any(type(node).__name__ in _UNSUPPORTED_SYNTAX for node in nodes):  # it may define names
         yield from _find_undefined_names(name, tree)
-    for scope in ast.walk(tree):
+    for scope in nodes:
         if isinstance(scope, ast.Module | ast.FunctionDef):
             _check_bases(name, scope)
     if not native:
-        _check_breakpoints(name, tree)
+        _check_breakpoints(name, nodes)
 
 
 def _explain_unsupported(node: ast.AST) -> tuple[str, str] | None:
@@ -384,10 +385,10 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
             raise script_error(name, function.lineno, problem, f"write def {function.name}({names})")
 
 
-def _check_views(name: str, tree: ast.Module) -> None:
+def _check_views(name: str, tree: ast.Module, nodes: Sequence[ast.AST]) -> None:
     """Raise InvalidField if ``@view`` has parentheses, or if its function cannot take the two arguments of a view."""
     spellings = certain_spellings(tree, "view")
-    for function in (node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)):
+    for function in (node for node in nodes if isinstance(node, ast.FunctionDef)):
         for decorator in function.decorator_list:
             if isinstance(decorator, ast.Call) and ast.unparse(decorator.func) in spellings:
                 raise script_error(
@@ -418,9 +419,8 @@ def _has_table_argument(call: ast.expr) -> bool:
     )
 
 
-def _find_unknown_api_names(name: str, tree: ast.Module) -> Iterator[InvalidField]:
+def _find_unknown_api_names(name: str, nodes: Sequence[ast.AST]) -> Iterator[InvalidField]:
     """Yield an error for each name that ``agentworld`` does not have, unless a ``try`` may be testing for it."""
-    nodes = list(ast.walk(tree))
     guarded = {part for node in nodes if isinstance(node, ast.Try) for line in node.body for part in ast.walk(line)}
     imports = [alias for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     spellings = {alias.asname or alias.name for alias in imports if alias.name == "agentworld"}
