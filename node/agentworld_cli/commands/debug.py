@@ -134,11 +134,7 @@ async def debug(
     location, dev_files = (source, []) if source else _choose_world(context, gateway)
     async with open_source(location, genesis_hash=genesis_hash) as world:
         genesis = await _read_genesis(world, genesis_hash)
-        if call_name is None:  # a range or the active rules end at the latest block
-            await catch_up(world, up_to)
-        elif (wanted_height := parse_height(call_name)) is not None:
-            await catch_up(world, wanted_height)
-        latest = 0 if (tip := await world.tip()) is None else tip.height
+        latest = await _wait_for_blocks(world, call_name, up_to=up_to)
         if rules_dir is not None:
             return await _save_rules(world, genesis, target=call_name, latest=latest, directory=rules_dir)
         if call_name is None:
@@ -153,14 +149,29 @@ async def debug(
             if not files:
                 rules = _load_rules(_select_active(dev_files, step.before), settings, is_required=post_mortem)
             await prepare_step(world, genesis, rules=rules, step=step, target=call, progress=advance)
+    with _observe_in_terminal(output, post_mortem=post_mortem) as observer:
+        run = rerun_target(step, rules, target=call, observer=observer)
+    return Answer(run.as_dict(), lambda: _print_with_hints(run, post_mortem=post_mortem))
+
+
+async def _wait_for_blocks(world: WorldSource, call_name: str | None, *, up_to: int | None) -> int:
+    """Wait until the source has caught up with the blocks that the command needs, and return its latest height."""
+    if call_name is None:  # a range or the active rules end at the latest block
+        await catch_up(world, up_to)
+    elif (wanted_height := parse_height(call_name)) is not None:
+        await catch_up(world, wanted_height)
+    return 0 if (tip := await world.tip()) is None else tip.height
+
+
+@contextmanager
+def _observe_in_terminal(output: Output, *, post_mortem: bool) -> Iterator[Observer]:
+    """Give the terminal to the prints and breakpoints of the rules. End the command if the user quits the debugger."""
     try:
         with lend_terminal(sys.stderr if output is Output.json else sys.stdout):
-            observer = Observer(interactive=True, on_error=_start_pdb if post_mortem else None)
-            run = rerun_target(step, rules, target=call, observer=observer)
+            yield Observer(interactive=True, on_error=_start_pdb if post_mortem else None)
     except bdb.BdbQuit:
         errors.print("the debugger ended before the rule did; PYTHONBREAKPOINT=0 skips breakpoints")
         raise typer.Exit(INTERRUPTED) from None
-    return Answer(run.as_dict(), lambda: _print_with_hints(run, post_mortem=post_mortem))
 
 
 async def _save_rules(
