@@ -10,10 +10,11 @@ import ast
 import json
 import math
 import numbers
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from agentworld.file_tracking import untracked
 from agentworld.table_input import CONVERSION_REMEDIES
@@ -59,10 +60,14 @@ def share(
     ``imports`` has the local files of each script, whose parameters then count too. Raises InvalidField for a name that
     no file defines.
     """
-    parameters_by_path = {
-        path: [name for file in _read_files(path, source, (imports or {}).get(path, {})) for name in file.parameters]
-        for path, source in (scripts.items() if values else ())
-    }
+    if not values:
+        return {path: {} for path in scripts}
+    files = {path: _list_files(path, source, (imports or {}).get(path, {})) for path, source in scripts.items()}
+    return _share(files, values)
+
+
+def _share(scripts: Mapping[Path, Iterable[_File]], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
+    parameters_by_path = {path: [name for file in files for name in file.parameters] for path, files in scripts.items()}
     names = list(dict.fromkeys(name for parameters in parameters_by_path.values() for name in parameters))
     for name in values:
         if not scripts:
@@ -82,16 +87,18 @@ def share_among(codes: Sequence[ScriptSource], values: Mapping[str, object]) -> 
 
 
 def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
-    """Return a script's source with these parameter values written into it. Line numbers are preserved.
+    """Return a script's source with these values written into it. Release 0.1.0 offered this function.
 
-    Raises InvalidField for an unknown parameter, a value of the wrong type, or a parameter that is computed or assigned
-    twice.
+    It changes no imported file, so use ``set_parameters`` instead.
     """
-    share({path: source}, values)
+    if not values:
+        return source
+    file = _File(path.name, "", source)
+    _share({path: [file]}, values)
     with alone, untracked():
-        file = _File(path.name, "", source, {}, read_local_imports(path, source) if values else {})
+        imports = read_local_imports(path, source)
         for name, value in values.items():
-            file = _replace_value(file, name, value)
+            file = _replace_value(file, name, value, imports=imports)
     return file.source
 
 
@@ -100,69 +107,74 @@ def set_parameters(
 ) -> ScriptSource:
     """Return a script and its imports with each value written into every file that defines the parameter.
 
-    Raises InvalidField as ``with_parameters`` does. If only some files can take a value, or if the files have different
-    defaults, ``report`` gets a warning.
+    Line numbers are preserved. Raises InvalidField for an unknown parameter, a value of the wrong type, or a parameter
+    that is computed or assigned twice. If only some files can take a value, or if the files have different defaults,
+    ``report`` gets a warning.
     """
-    share_among([code], values)
     if not values:
         return code
     found: list[BuildWarning] = []
+    files = {file.key: file for file in _list_files(code.path, code.source, code.imports)}
+    _share({code.path: files.values()}, values)
     with alone:
-        files = {file.key: file for file in _read_files(code.path, code.source, code.imports)}
         for name, value in values.items():
             defining = [file for file in files.values() if name in file.parameters]
-            files |= {file.key: file for file in _set_in_files(defining, name, value, found)}
+            files |= {file.key: file for file in _set_in_files(defining, name, value, found, imports=code.imports)}
     report(found)
     sources = {key: file.source for key, file in files.items()}
-    return code._replace(source=sources.pop(""), imports={**code.imports, **sources})
+    return code._replace(source=sources.pop(""), imports=sources)
 
 
-class _File(NamedTuple):
-    """A file of a script, with its name in errors, and the first value of each of its parameters."""
+class _File:
+    """A script or one of its imports, with its name in errors. It is parsed once, when it is first needed."""
 
-    name: str
-    key: str
-    source: bytes
-    parameters: Mapping[str, ast.expr]
-    imports: Mapping[str, bytes]
+    def __init__(self, name: str, key: str, source: bytes) -> None:
+        self.name, self.key, self.source = name, key, source
 
+    @cached_property
+    def parsed(self) -> tuple[list[bytes], ast.Module]:
+        return _parse(self.name, self.source)
 
-def _read_files(path: Path, source: bytes, imports: Mapping[str, bytes]) -> Iterator[_File]:
-    """Yield a script and its imports. The build reports a syntax error in an import, if that file can run at all."""
-    for key, text in {"": source, **imports}.items():
-        name = file_of(key) if key else path.name
+    @cached_property
+    def parameters(self) -> dict[str, ast.expr]:
+        """The first value of each parameter. The build reports a syntax error in an import, if that file can run."""
         try:
-            parameters = parameters_in(_parse(name, text)[1])
+            return {name: value for name, (value, _) in parameters_in(self.parsed[1]).items()}
         except InvalidField:
-            if not key:
+            if not self.key:
                 raise
-        else:
-            yield _File(name, key, text, {name: value for name, (value, _) in parameters.items()}, imports)
+            return {}
 
 
-def _set_in_files(files: Sequence[_File], name: str, value: object, found: list[BuildWarning]) -> list[_File]:
-    """Return those of the files that can take a value, with that value. Add the warnings to ``found``."""
+def _list_files(path: Path, source: bytes, imports: Mapping[str, bytes]) -> list[_File]:
+    return [_File(path.name, "", source), *(_File(file_of(key), key, text) for key, text in imports.items())]
+
+
+def _set_in_files(
+    files: Sequence[_File], name: str, value: object, found: list[BuildWarning], *, imports: Mapping[str, bytes]
+) -> list[_File]:
+    """Return the files that can take a value, with that value. Add the warnings to ``found``."""
     # A line such as TAX = config.TAX follows the other file.
     own = [file for file in files if ast.unparse(file.parameters[name]).rpartition(".")[2] != name] or files
-    changed, refused = [], []
+    changed, refused = {}, {}
     for file in own:
         try:
-            changed.append(_replace_value(file, name, value))
+            changed[file] = _replace_value(file, name, value, imports=imports)
         except InvalidField as error:
             if not file.key and error.field:  # the value has the wrong type for the script itself
                 raise
-            refused.append((file, error))
+            refused[file] = error
     if not changed:
-        raise refused[0][1]
-    first = changed[0]
-    for file, refusal in refused:
+        raise refused[own[0]]
+    first, *others = changed
+    for file, refusal in refused.items():
         message = f"{name} is set in {first.name}, but keeps its value in this file: {refusal.message}"
         found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
-    for file in changed[1:]:
+    for file in others:
         if repr(ast.literal_eval(file.parameters[name])) != repr(ast.literal_eval(first.parameters[name])):
             message = f"{name} has another default in {first.name}, and is now set in both files"
             found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
-    return changed
+    return list(changed.values())
 
 
 def literal_values(path: Path, source: bytes) -> dict[str, object]:
@@ -191,8 +203,8 @@ def without_values(path: Path, source: bytes) -> bytes:
     return b"\n".join(lines)
 
 
-def _replace_value(file: _File, name: str, value: object) -> _File:
-    lines, tree = _parse(file.name, file.source)
+def _replace_value(file: _File, name: str, value: object, *, imports: Mapping[str, bytes]) -> _File:
+    lines, tree = file.parsed
     overrides = read_overrides(file.source)
     old, declared = parameters_in(tree)[name]
     assigned = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store]
@@ -205,7 +217,7 @@ def _replace_value(file: _File, name: str, value: object) -> _File:
         remedy = "to use it as a parameter, assign a literal value"
         raise script_error(file.name, old.lineno, f"{name} is computed", remedy) from None
     annotation = _without_final(declared)
-    signatures = Signatures(file.name, tree, Namespace(tree, file.imports, key=file.key))
+    signatures = Signatures(file.name, tree, Namespace(tree, imports, key=file.key))
     schema = {} if annotation is None else signatures.schema(annotation)
     if declares_float(schema) and "enum" not in schema:
         schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
@@ -220,8 +232,8 @@ def _replace_value(file: _File, name: str, value: object) -> _File:
         if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
             new = "(" + new + "\n" * (last - first) + ")"
         before, after = lines[first][: old.col_offset], lines[last][old.end_col_offset :]
-        lines[first : last + 1] = [before + new.encode() + after]
-    return file._replace(source=with_overrides(b"\n".join(lines), overrides))
+        lines = [*lines[:first], before + new.encode() + after, *lines[last + 1 :]]
+    return _File(file.name, file.key, with_overrides(b"\n".join(lines), overrides))
 
 
 def _parse(name: str, source: bytes) -> tuple[list[bytes], ast.Module]:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from pathlib import Path
 
 from agentworld.embedded_source import read_entry, read_files
 from agentworld.modules import ScriptSource
@@ -42,6 +43,15 @@ def _read_script(code: bytes, module_id: str) -> bytes:
     return with_earlier_names(file.text) if file else b""
 
 
+def _merge_values(path: Path, sources: Iterable[bytes]) -> dict[str, object]:
+    """Return the literal parameters of several files. For a name that occurs twice, the later file wins."""
+    values: dict[str, object] = {}
+    for source in sources:
+        with suppress(InvalidField):  # the build reports a syntax error, and a missing value gets a note
+            values |= literal_values(path, source)
+    return values
+
+
 def inherit_parameters(
     code: ScriptSource, deployed: bytes, *, keep: Collection[str]
 ) -> tuple[ScriptSource, tuple[str, ...]]:
@@ -52,15 +62,9 @@ def inherit_parameters(
     overridden = read_entry(deployed, "overridden")
     if not overridden:
         return code, ()
-    recorded: dict[str, object] = {}
     imported = [file.text for file in read_files(deployed).values()][1:]
-    for text in (*imported, _read_script(deployed, script_id(code.path.stem))):  # the script's own value wins
-        with suppress(InvalidField):  # each missing value gets a note below
-            recorded |= literal_values(code.path, text)
-    defaults = literal_values(code.path, code.source)
-    for text in code.imports.values():
-        with suppress(InvalidField):  # the build reports the error
-            defaults = literal_values(code.path, text) | defaults
+    recorded = _merge_values(code.path, [*imported, _read_script(deployed, script_id(code.path.stem))])
+    defaults = _merge_values(code.path, [*reversed([*code.imports.values()]), code.source])
     inherited, notes = [], []
     for name, value in defaults.items():
         if name not in keep and overridden.get(name) == hash_value(value):
