@@ -79,17 +79,19 @@ _NODE_DEPENDENT_TYPES = (
 """The condition types that depend on the nodes' status reports."""
 
 
-def mark_unobserved(before: StoredConditions, reason: str) -> list[Condition]:
+def mark_unobserved(
+    before: StoredConditions,
+    reason: str,
+    *,
+    message: str = "the nodes are not checked until the cause in the Degraded condition is fixed",
+) -> list[Condition]:
     """Return an Unknown condition for each previously True condition that depends on the nodes' status.
 
     This is for a reconcile that cannot poll the nodes. Conditions that report a fault are not returned, so the fault
     stays visible.
     """
     healthy = [kind for kind in _NODE_DEPENDENT_TYPES if before.get(kind, {}).get("status") == TRUE]
-    return [
-        unknown(kind, reason, "the nodes are not checked until the cause in the Degraded condition is fixed")
-        for kind in healthy
-    ]
+    return [unknown(kind, reason, message) for kind in healthy]
 
 
 _ESCALATED_REASONS = (

@@ -19,6 +19,8 @@ from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
 """The phase of a world that cannot start until governance has signed its genesis or, after a restore, its new keys."""
+STOPPING_PHASE = "Stopping"
+"""The phase of a world that has begun to stop, and of its nodes until they have exited."""
 RESPONSIVE_PHASES = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
 """The phases of a node that is running and responds to requests."""
 
@@ -292,6 +294,8 @@ class WorldState:
         are deliberately stopped, also counts. A party of a shared world only needs its own nodes to be running, because
         it cannot control when the other parties start.
         """
+        if self.phase == STOPPING_PHASE:
+            return False
         if self.party and self.nodes and not any(node.phase in ("Starting", "Failed") for node in self.nodes):
             return True
         serving = all(node.phase == "Serving" for node in self.nodes if node.kind == "gateway")
@@ -346,6 +350,8 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     lines: list[str] = []
     old_nodes = {node.node_id: node for node in before.nodes}
     for node in after.nodes:
+        if after.phase == STOPPING_PHASE and node.phase in (STOPPING_PHASE, "Stopped"):
+            continue  # the line about the world's phase is enough
         old = old_nodes.get(node.node_id)
         if old is None or old.phase != node.phase or _has_advanced(old, node):
             lines.append(f"{node.kind} {node.node_id}: {node.phase.lower()}{_in_parentheses(node.message)}")

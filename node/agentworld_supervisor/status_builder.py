@@ -12,11 +12,11 @@ from pathlib import Path
 
 from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, progress_of
-from agentworld_client.util.clock import format_utc
+from agentworld_client.util.clock import format_utc, unix_ms
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
-from agentworld_control.health import evaluate_health, merge_findings
+from agentworld_control.health import evaluate_health, mark_unobserved, merge_findings
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
@@ -24,7 +24,14 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.processes import NodeProcess
 from agentworld_supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
-from agentworld_supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
+from agentworld_supervisor.status import (
+    STOPPING_PHASE,
+    MembershipKeyState,
+    MemberState,
+    NodeState,
+    RevocationState,
+    WorldState,
+)
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.world_dir import ORIGINAL_BUCKET_FILE, WorldDir
 
@@ -111,6 +118,41 @@ def build_status(
         storage=storage,
         access=result.access,
     )
+
+
+def build_stopping_status(base: WorldState, fleet: Fleet) -> WorldState:
+    """Build the status of a world that has begun to stop, from its previous status ``base``.
+
+    The nodes no longer vote or answer, and a stop can take minutes. Only their processes are still observed.
+    """
+    previous = {row["type"]: row for row in base.conditions}
+    unobserved = mark_unobserved(previous, reasons.NODES_UNREACHABLE, message="the world is stopping")
+    return dataclasses.replace(
+        with_conditions(base, unobserved),
+        phase=STOPPING_PHASE,
+        settled=False,
+        writer="",
+        voting=0,
+        tolerates=0,
+        progress="",
+        nodes=tuple(_stopping_node_state(node, fleet.process(node.node_id)) for node in base.nodes),
+        others=(),
+    )
+
+
+def _stopping_node_state(node: NodeState, process: NodeProcess | None) -> NodeState:
+    if node.phase in ("Failed", "Suspended"):
+        return node
+    pid = None if process is None else process.pid
+    phase = "Stopped" if pid is None else STOPPING_PHASE
+    return dataclasses.replace(node, phase=phase, pid=pid, message="", is_loading=False, regaining=False)
+
+
+def with_conditions(base: WorldState, conditions: Sequence[Condition]) -> WorldState:
+    """Return the status ``base`` with these conditions in place of those of the same types."""
+    previous = {row["type"]: row for row in base.conditions}
+    changed = {row["type"]: row for row in serialize_conditions(conditions, previous, now_ms=unix_ms())}
+    return dataclasses.replace(base, conditions=tuple((previous | changed).values()))
 
 
 def with_findings(

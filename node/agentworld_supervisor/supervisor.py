@@ -25,11 +25,10 @@ from agentworld_client.credentials import Endpoint
 from agentworld_client.governance import subscription_warnings
 from agentworld_client.links import add_audiences
 from agentworld_client.projects import is_copy
-from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, as_agentworld_error
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import serialize_conditions, true
+from agentworld_control.conditions import true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
 from agentworld_control.membership import MembershipResult
@@ -70,7 +69,7 @@ from agentworld_supervisor.reconciler import WorldReconciler
 from agentworld_supervisor.share_links import ShareLinks, ShareRequest
 from agentworld_supervisor.shared_genesis import fetch_pinned_genesis
 from agentworld_supervisor.status import UNSIGNED_PHASE, WorldState
-from agentworld_supervisor.status_builder import build_status, with_findings
+from agentworld_supervisor.status_builder import build_status, build_stopping_status, with_conditions, with_findings
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.time_control import TimeController
 from agentworld_supervisor.world_dir import WorldDir, last_port
@@ -108,7 +107,7 @@ class Supervisor:
         self.time = TimeController(self._world_dir.folder)
         self._on_state = on_state
         self._stopping = asyncio.Event()
-        self._skips_takeover = asyncio.Event()
+        self._skips_takeover = False
         self._wake = asyncio.Event()
         self._poller = StatusPoller(self._world_dir.folder)
         self._declared = DesiredState(())
@@ -165,7 +164,7 @@ class Supervisor:
         A world with blocks that its bucket lacks first takes over the backup, until a call sets ``skip_takeover``.
         """
         if skip_takeover:
-            self._skips_takeover.set()
+            self._skips_takeover = True
         self._stopping.set()
         self._wake.set()
 
@@ -479,7 +478,7 @@ class Supervisor:
                     async with asyncio.timeout(BUSY_RECONCILE_INTERVAL_SECONDS if busy else RECONCILE_INTERVAL_SECONDS):
                         await self._wake.wait()
         finally:
-            self.state = dataclasses.replace(self.state, phase="Stopping", settled=False)
+            self.state = build_stopping_status(self.state, fleet)
             self._on_state(self.state)
             with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
                 reconciler.save_reached_height()
@@ -501,7 +500,7 @@ class Supervisor:
 
     async def _take_over_backup(self, fleet: Fleet) -> None:
         """If nodes have blocks that only a takeover gets into the bucket, say so, and wait until they have exited."""
-        if self._declared.world.spec.storage.object_store is None or self._skips_takeover.is_set():
+        if self._declared.world.spec.storage.object_store is None or self._skips_takeover:
             return
         await self._poller.poll(fleet.configs)
         candidates = [status.node_id for status in self._poller.reachable() if status.bucket_needs_takeover]
@@ -510,14 +509,14 @@ class Supervisor:
         self.state = dataclasses.replace(self.state, notes=(describe_takeover(self._world_dir.folder),))
         self._on_state(self.state)
         takeover = asyncio.create_task(fleet.stop_after_takeover(candidates))
-        waits = [takeover, asyncio.create_task(self._skips_takeover.wait())]
         try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            while not (takeover.done() or self._skips_takeover):
+                await asyncio.wait([takeover], timeout=BUSY_RECONCILE_INTERVAL_SECONDS)
+                self.state = build_stopping_status(self.state, fleet)  # the other nodes exit long before
             if takeover.done():
                 takeover.result()
         finally:
-            for task in waits:
-                task.cancel()
+            takeover.cancel()
 
     async def _check_world_dir(self, fleet: Fleet) -> None:
         """Raise WorldDirDeleted if the world directory has been deleted, moved or replaced.
@@ -555,11 +554,8 @@ class Supervisor:
             if problems != self.state.problems:
                 log.exception("failed to reconcile the world")
             previous_conditions = {row["type"]: row for row in self.state.conditions}
-            changed = serialize_conditions(
-                [fault, *mark_unobserved(previous_conditions, fault.reason)], previous_conditions, now_ms=unix_ms()
-            )
-            conditions = tuple((previous_conditions | {row["type"]: row for row in changed}).values())
-            self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
+            state = with_conditions(self.state, [fault, *mark_unobserved(previous_conditions, fault.reason)])
+            self.state = dataclasses.replace(state, problems=problems, settled=False)
             return False
         membership = result.observed.membership
         self._directory = membership.directory or self._directory

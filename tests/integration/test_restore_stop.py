@@ -13,7 +13,9 @@ import pyrage
 import pytest
 import yaml
 
+from agentworld_control.conditions import QUORUM_AVAILABLE, READY
 from agentworld_node.backup.ownership import TAKEOVER_SECONDS
+from agentworld_supervisor.final_backup import find_takeover_note
 from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.test_pruning import run_json
@@ -31,6 +33,7 @@ class Restored:
         (folder / "copy").mkdir()
         backup = {"recipients": [str(identity.to_public())]}
         manifest = world(1, gateway={"replicas": 0}, storage={"objectStore": object_store(port)}, backup=backup)
+        self.with_gateway = {**manifest, "spec": {**manifest["spec"], "gateway": {"replicas": 1}}}
         self.original, self.copy = LocalWorld(folder, manifest, SECRET), LocalWorld(folder / "copy", manifest, SECRET)
         url = f"http://127.0.0.1:{port}/worlds/games/aurora"
         self.bucket = [url, "-f", str(folder / "s3.yaml"), "--identity", str(folder / "key.txt")]
@@ -81,6 +84,20 @@ async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(w
     await worlds.copy.down()  # a second signal
     assert lacks in " ".join((await worlds.copy.ended()).split())
     assert await worlds.bucket_height() == saved
+
+
+async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds: Restored) -> None:
+    await worlds.copy.apply(worlds.with_gateway)
+    await register(worlds.copy, "drill")
+    await worlds.copy.control().stop()
+
+    state = await worlds.copy.when(lambda state: bool(find_takeover_note(state)), "the world waits for its takeover")
+    assert (state.voting, state.writer, state.progress, state.is_up) == (0, "", "", False)
+    assert {row["status"] for row in state.conditions if row["type"] in (READY, QUORUM_AVAILABLE)} == {"Unknown"}
+
+    state = await worlds.copy.when(lambda state: state.nodes[-1].pid is None, "the gateway has exited")
+    assert [(node.kind, node.phase) for node in state.nodes] == [("validator", "Stopping"), ("gateway", "Stopped")]
+    await down(worlds.copy, "--skip-takeover")
 
 
 @pytest.mark.long

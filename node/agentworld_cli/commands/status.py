@@ -10,6 +10,7 @@ from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_cli.world_view import print_world
 from agentworld_client.errors import GatewayUnreachable, checked_addresses
 from agentworld_client.gateway import GatewayClient
+from agentworld_supervisor.status import STOPPING_PHASE
 
 
 @command(app)
@@ -26,7 +27,9 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
     # Loading a large data directory can take hours, so we show its progress without retrying the request.
     loading_ports = [loopback_port(node.url) for node in (world.nodes if world else ()) if node.is_loading]
     is_loading = bool(loading_ports) and all(loopback_port(url) in loading_ports for url in checked_addresses(gateway))
-    async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
+    # The gateway of a stopping world will not come back.
+    skips_retries = is_loading or (world is not None and world.phase == STOPPING_PHASE)
+    async with GatewayClient(gateway, patience=0) if skips_retries else GatewayClient(gateway) as client:
         try:
             node_status = await client.status()
         except GatewayUnreachable:
