@@ -27,7 +27,14 @@ from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.config_files import read_peers
 from agentworld_node.util.logs import local_time
 from agentworld_supervisor import interfaces
-from agentworld_supervisor.status import RESPONSIVE_PHASES, ModuleState, WorldState, describe_changes, phase_text
+from agentworld_supervisor.status import (
+    RESPONSIVE_PHASES,
+    STOPPING_PHASE,
+    ModuleState,
+    WorldState,
+    describe_changes,
+    phase_text,
+)
 
 HEARTBEAT_SECONDS = 10.0
 MAX_SHOWN_EVENTS = 6
@@ -366,9 +373,9 @@ def _print_addresses(host: str | None) -> None:
 def observe_command(state: WorldState) -> str:
     """Return the ``agentworld observe`` command line for a world, or an empty string if it would not work.
 
-    That is the case while no node has an address, and if the world admits only its own and listed peers.
+    That is the case while no node has an address or the world stops, and if it admits only its own and listed peers.
     """
-    if state.access.get("peers") == "Members":
+    if state.access.get("peers") == "Members" or state.phase == STOPPING_PHASE:
         return ""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()

@@ -140,6 +140,23 @@ def build_stopping_status(base: WorldState, fleet: Fleet) -> WorldState:
     )
 
 
+def with_last_blocks(base: WorldState, poller: StatusPoller) -> WorldState:
+    """Return the status ``base`` with the blocks that the nodes have reported since its reconcile."""
+    heads = {status.node_id: status.head for status in poller.reachable()}
+    nodes = tuple(
+        dataclasses.replace(node, height=head.height, state_root=head.state_root)
+        if (head := heads.get(node.node_id))
+        else node
+        for node in base.nodes
+    )
+    newest = max(heads.values(), key=lambda head: head.height, default=None)
+    if newest is None or newest.height <= base.height:
+        return dataclasses.replace(base, nodes=nodes)
+    return dataclasses.replace(
+        base, nodes=nodes, height=newest.height, block_hash=newest.block_hash, state_root=newest.state_root
+    )
+
+
 def _stopping_node_state(node: NodeState, process: NodeProcess | None) -> NodeState:
     if node.phase in ("Failed", "Suspended"):
         return node

@@ -69,7 +69,13 @@ from agentworld_supervisor.reconciler import WorldReconciler
 from agentworld_supervisor.share_links import ShareLinks, ShareRequest
 from agentworld_supervisor.shared_genesis import fetch_pinned_genesis
 from agentworld_supervisor.status import UNSIGNED_PHASE, WorldState
-from agentworld_supervisor.status_builder import build_status, build_stopping_status, with_conditions, with_findings
+from agentworld_supervisor.status_builder import (
+    build_status,
+    build_stopping_status,
+    with_conditions,
+    with_findings,
+    with_last_blocks,
+)
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.time_control import TimeController
 from agentworld_supervisor.world_dir import WorldDir, last_port
@@ -506,7 +512,8 @@ class Supervisor:
         candidates = [status.node_id for status in self._poller.reachable() if status.bucket_needs_takeover]
         if not candidates:
             return
-        self.state = dataclasses.replace(self.state, notes=(describe_takeover(self._world_dir.folder),))
+        note = describe_takeover(self._world_dir.folder)
+        self.state = dataclasses.replace(with_last_blocks(self.state, self._poller), notes=(note,))
         self._on_state(self.state)
         takeover = asyncio.create_task(fleet.stop_after_takeover(candidates))
         try:

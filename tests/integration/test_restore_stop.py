@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import subprocess
 from collections.abc import AsyncIterator
@@ -88,7 +89,7 @@ async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(w
 
 async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds: Restored) -> None:
     await worlds.copy.apply(worlds.with_gateway)
-    await register(worlds.copy, "drill")
+    height = await register(worlds.copy, "drill")
     await worlds.copy.control().stop()
 
     state = await worlds.copy.when(lambda state: bool(find_takeover_note(state)), "the world waits for its takeover")
@@ -97,6 +98,13 @@ async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds
 
     state = await worlds.copy.when(lambda state: state.nodes[-1].pid is None, "the gateway has exited")
     assert [(node.kind, node.phase) for node in state.nodes] == [("validator", "Stopping"), ("gateway", "Stopped")]
+    assert (state.height, state.nodes[0].height) == (height, height)
+
+    command = [*CLI, "status", "--gateway", state.gateway]
+    environment = {**os.environ, "AGENTWORLD_DATA": str(worlds.copy.data)}
+    shown = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, text=True)
+    assert (shown.returncode, "the world aurora is stopping" in shown.stderr) == (3, True), shown.stderr
+    assert ("Stopped" in shown.stdout, "to observe" in shown.stdout) == (True, False)
     await down(worlds.copy, "--skip-takeover")
 
 

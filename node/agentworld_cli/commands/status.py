@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import Output
-from agentworld_cli.local_worlds import loopback_port, world_state_for_gateway
+from agentworld_cli.local_worlds import loopback_port, world_arguments, world_state_for_gateway
 from agentworld_cli.node_status import status_answer
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_cli.world_view import print_world
@@ -32,10 +34,13 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
     async with GatewayClient(gateway, patience=0) if skips_retries else GatewayClient(gateway) as client:
         try:
             node_status = await client.status()
-        except GatewayUnreachable:
+        except GatewayUnreachable as error:
             # While no node responds, only the supervisor can tell why the world does not start.
             world = await world_state_for_gateway(gateway)
             if world is not None and output is not Output.json:
                 print_world(world)
+            if world is not None and world.phase == STOPPING_PHASE:
+                error.message = f"the world {world.world} is stopping"
+                error.remedy = f"when it has stopped, start it with `agentworld up {world_arguments(Path(world.data))}`"
             raise
     return status_answer(node_status, await world_state_for_gateway(gateway))
