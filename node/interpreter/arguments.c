@@ -92,13 +92,14 @@ void rules_sort_list(mp_obj_t list, mp_obj_t key, bool reverse) {
   if (!self->len) return;
   mp_obj_list_t original = *self;
   mp_obj_list_init(self, 0);
+  self->items[0] = MP_OBJ_SENTINEL; /* an added item overwrites this mark, even if it is removed again */
   nlr_buf_t nlr;
   if (nlr_push(&nlr)) {
     *self = original;
     nlr_jump(nlr.ret_val);
   }
   rules_sort(original.items, original.len, key, reverse);
-  if (self->len) mp_raise_ValueError(MP_ERROR_TEXT("list modified during sort"));
+  if (self->items[0] != MP_OBJ_SENTINEL) mp_raise_ValueError(MP_ERROR_TEXT("list modified during sort"));
   nlr_pop();
   *self = original;
 }

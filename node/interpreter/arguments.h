@@ -26,6 +26,8 @@ mp_obj_t rules_native(mp_obj_t value);
 bool rules_has(mp_obj_t value, qstr name);
 bool rules_has_slot(const struct _mp_obj_type_t *type, qstr name);
 bool rules_is_printable(unichar c);
+size_t rules_space(const byte *s, bool is_text);
+qstr rules_class_name(mp_obj_t name);
 bool rules_is_mutable(mp_obj_t value);
 bool rules_is_mapping(mp_obj_t template, mp_obj_t value);
 size_t rules_product(size_t size, mp_int_t *times);

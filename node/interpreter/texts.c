@@ -57,6 +57,25 @@ bool rules_is_printable(unichar c) {
   return (c & 0xfffe) != 0xfffe && (c < 0x40000 || (c >= 0xe0100 && c <= 0xe01ef));
 }
 
+/* Return the size in bytes of the white space character at `s`, or 0 for any other byte. */
+size_t rules_space(const byte *s, bool is_text) {
+  if (*s <= ' ') return *s == ' ' || (*s >= '\t' && *s <= '\r') || (is_text && *s >= 0x1c);
+  if (*s < 0xc2 || !is_text) return 0;
+  unichar c = utf8_get_char(s);
+  if (c == 0x85 || c == 0xa0) return 2;
+  bool is_space = c == 0x1680 || c - 0x2000 <= 10 || c - 0x2028 <= 1 || c == 0x202f || c == 0x205f || c == 0x3000;
+  return is_space ? 3 : 0;
+}
+
+/* Return the name for a class. It can be any text that has no null character and can be encoded. */
+qstr rules_class_name(mp_obj_t name) {
+  size_t size;
+  const char *text = mp_obj_str_get_data(mp_binary_op(MP_BINARY_OP_ADD, MP_OBJ_NEW_QSTR(MP_QSTR_), name), &size);
+  if (memchr(text, 0, size)) mp_raise_ValueError(MP_ERROR_TEXT("type name must not contain null characters"));
+  rules_convert(1, &name, (mp_map_t *)&mp_const_empty_map, false);
+  return qstr_from_strn(text, size);
+}
+
 /* Follow the attributes and indexes in the field of a template, such as ".name[0]". */
 mp_obj_t rules_field(mp_obj_t value, const char *path, const char *end) {
   while (path < end) {

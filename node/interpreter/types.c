@@ -37,7 +37,7 @@ mp_obj_t rules_is(bool (*kind)(unichar), mp_obj_t text) {
   for (; s < end; s = is_text ? utf8_next_char(s) : s + 1) {
     unichar c = is_text ? utf8_get_char(s) : *s & 128 ? 0 : *s;
     if (for_case && !unichar_isupper(c) && !unichar_islower(c)) continue;
-    if (!kind(c)) return mp_const_false;
+    if (kind == unichar_isspace ? !rules_space(s, is_text) : !kind(c)) return mp_const_false;
     matched = true;
   }
   return mp_obj_new_bool(matched);
@@ -64,8 +64,8 @@ mp_obj_t rules_item(mp_obj_t object, mp_obj_t dict, mp_obj_t key) {
 /* Return the pairs that dict() and update() iterate. An object with keys() is a mapping, such as a table of rows. */
 mp_obj_t rules_pairs(mp_obj_t items) {
   if (!rules_has(items, MP_QSTR_keys)) return items;
-  return rules_has(items, MP_QSTR_items) ? mp_call_function_0(mp_load_attr(items, MP_QSTR_items))
-                                         : rules_additional(MP_QSTR_items, 1, 0, &items);
+  return mp_obj_is_type(rules_native(items), &mp_type_dict) ? mp_call_function_0(mp_load_attr(items, MP_QSTR_items))
+                                                            : rules_additional(MP_QSTR_items, 1, 0, &items);
 }
 
 /* Convert the result of &, | or ^ to a bool if both operands are bools. */

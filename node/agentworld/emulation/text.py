@@ -1,7 +1,7 @@
 """The methods of ``str`` that classify letters, for rules in CPython.
 
 CPython follows the Unicode release of its version. A module follows its C library for letters, and ASCII for digits
-and white space. The two agree on printable ASCII, which therefore keeps the built-in methods.
+and the ends of lines. The two agree on printable ASCII, which therefore keeps the built-in methods.
 """
 
 from __future__ import annotations
@@ -11,8 +11,6 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from agentworld.emulation.floats import c_function
-
-_WHITE_SPACE = " \t\n\r\v\f"
 
 
 @functools.lru_cache(maxsize=2**14)
@@ -26,16 +24,6 @@ def _has_case(text: str, wanted: str, other: str) -> bool:
     return any(_ask(wanted, letter) for letter in text) and not any(is_other)
 
 
-def _split(text: str, sep: str | None = None, maxsplit: int = -1) -> list[str]:
-    if sep is not None:
-        return text.split(sep, maxsplit)
-    return [part.decode() for part in text.encode().split(None, maxsplit)]
-
-
-def _create_strip(strip: Callable[[str, str], str]) -> Callable[..., str]:
-    return lambda text, chars=None, /: strip(text, _WHITE_SPACE if chars is None else chars)
-
-
 C_METHODS: dict[str, Callable[..., Any]] = {
     "upper": lambda text: "".join([chr(_ask("towupper", letter)) for letter in text.replace("ß", "SS")]),
     "lower": lambda text: "".join([chr(_ask("towlower", letter)) for letter in text]),
@@ -43,17 +31,11 @@ C_METHODS: dict[str, Callable[..., Any]] = {
     "isupper": lambda text: _has_case(text, "iswupper", "iswlower"),
     "islower": lambda text: _has_case(text, "iswlower", "iswupper"),
     "isdigit": lambda text: text.encode().isdigit(),
-    "isspace": lambda text: text.encode().isspace(),
-    "split": _split,
     "splitlines": lambda text, keepends=False: [line.decode() for line in text.encode().splitlines(keepends)],
-    "strip": _create_strip(str.strip),
-    "lstrip": _create_strip(str.lstrip),
-    "rstrip": _create_strip(str.rstrip),
 }
 """The methods that the interpreter implements in C, for a text that is not empty."""
 LIBRARY_METHODS = (
-    "capitalize", "casefold", "isalnum", "isdecimal", "isidentifier", "isnumeric", "istitle", "rsplit", "swapcase",
-    "title",
+    "capitalize", "casefold", "isalnum", "isdecimal", "isidentifier", "isnumeric", "istitle", "swapcase", "title",
 )  # fmt: skip
 """The methods that ``agentworld_sandbox/library/_additions.py`` builds from those."""
 _LEFT_TO_LIBRARY = {

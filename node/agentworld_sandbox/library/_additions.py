@@ -274,10 +274,17 @@ def _maketrans_bytes(first, second):
     return bytes([table.get(byte, byte) for byte in range(256)])
 
 
-def _check_slots(namespace):
+def _check_slots(bases, namespace):
     names = namespace["__slots__"]
     names = namespace["__slots__"] = names if isinstance(names, (str, tuple, list, dict, set)) else tuple(names)
-    for name in (names,) if isinstance(names, str) else names:
+    names = [names] if isinstance(names, str) else list(names)
+    if names and any([issubclass(base, (int, bytes, tuple)) for base in bases]):
+        raise TypeError("a subclass of int, bytes or tuple cannot have slots")
+    is_inherited = any(["__module__" in base.__dict__ and "__slots__" not in base.__dict__ for base in bases])
+    for name in ("__dict__", "__weakref__"):
+        if names.count(name) > (0 if is_inherited else 1):
+            raise TypeError(f"the class already has the slot {name}")
+    for name in names:
         if not ("" + name).isidentifier():
             raise TypeError("__slots__ must be identifiers")
         if name in namespace and name[:2] != "__":
@@ -290,6 +297,12 @@ def _complex_power(base, exponent):
     for bit in reversed(bin(int(abs(exponent)))[2:]):
         result, base = result * base if bit == "1" else result, base * base
     return 1 / result if exponent.real < 0 else result
+
+
+def _read_pairs(mapping):
+    if getattr(type(mapping), "__module__", "") == "agentworld":  # a table reads its rows together, for less fuel
+        return mapping.items()
+    return [(key, mapping[key]) for key in mapping.keys()]
 
 
 def _fromkeys(cls, keys, value=None):
@@ -378,7 +391,7 @@ METHODS = {
         "complex": _complex_power,
         "fromkeys": _fromkeys,
         "hex": _hex,
-        "items": lambda mapping: [(key, mapping[key]) for key in mapping.keys()],
+        "items": _read_pairs,
         "iter": _iterate_calls,
         "lower": lambda text: _change_case(text, lambda letters, at: True, None),
         "pow": _power,

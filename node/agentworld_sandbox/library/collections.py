@@ -275,27 +275,31 @@ class deque:
     def __init__(self, iterable=(), maxlen=None):
         if maxlen is not None and (maxlen := _integer(maxlen)) < 0:
             raise ValueError("maxlen must be non-negative")
-        self.maxlen, self._items, self._version = maxlen, [], None
+        self._maxlen, self._items, self._version = maxlen, [], None
         self.extend(iterable)
+
+    @property
+    def maxlen(self):
+        return self._maxlen
 
     def append(self, item):
         self._version = None
         self._items.append(item)
-        if self.maxlen is not None and len(self._items) > self.maxlen:
+        if self._maxlen is not None and len(self._items) > self._maxlen:
             self._items.pop(0)
 
     def appendleft(self, item):
         self._version = None
         self._items.insert(0, item)
-        if self.maxlen is not None and len(self._items) > self.maxlen:
+        if self._maxlen is not None and len(self._items) > self._maxlen:
             self._items.pop()
 
     def extend(self, items):
-        if (items := list(items)) and self.maxlen != 0:
+        if (items := list(items)) and self._maxlen != 0:
             self._version = None
             self._items.extend(items)
-            if self.maxlen is not None:
-                del self._items[: -self.maxlen]
+            if self._maxlen is not None:
+                del self._items[: -self._maxlen]
 
     def extendleft(self, items):
         for item in list(items):
@@ -316,7 +320,7 @@ class deque:
 
     def insert(self, place, item):
         place = _integer(place)
-        if len(self._items) == self.maxlen:
+        if len(self._items) == self._maxlen:
             raise IndexError("deque already at its maximum size")
         self._items.insert(place, item)
         self._version = None
@@ -326,20 +330,29 @@ class deque:
             self._items, self._version = [], None
 
     def copy(self):
-        return type(self)(self._items) if self.maxlen is None else type(self)(self._items, self.maxlen)
+        return type(self)(self._items) if self._maxlen is None else type(self)(self._items, self._maxlen)
 
     def __copy__(self):
         return self.copy()
 
     def count(self, item):
-        return self._items.count(item)
+        return self._search(list.count, RuntimeError, item)
 
     def index(self, item, *bounds):
-        return self._items.index(item, *bounds)
+        return self._search(list.index, RuntimeError, item, *bounds)
 
     def remove(self, item):
-        self._items.remove(item)
+        del self._items[self._search(list.index, IndexError, item)]
         self._version = None
+
+    def _search(self, method, error, *args):
+        """Call a method of the list, and raise ``error`` if a comparison has changed the deque."""
+        version = self._version = self._version or object()
+        try:
+            return method(self._items, *args)
+        finally:
+            if self._version is not version:
+                raise error("deque mutated during iteration")
 
     def reverse(self):
         self._items.reverse()
@@ -366,7 +379,7 @@ class deque:
             raise RuntimeError("deque mutated during iteration")
 
     def __contains__(self, item):
-        return item in self._items
+        return self._search(list.__contains__, RuntimeError, item)
 
     def __getitem__(self, index):
         return self._items[_check_index(index)]
@@ -393,8 +406,8 @@ class deque:
     def __imul__(self, times):
         if _integer(times) < 1:
             self.clear()
-        if self.maxlen is not None and self._items:
-            times = min(times, -(-self.maxlen // len(self._items)))
+        if self._maxlen is not None and self._items:
+            times = min(times, -(-self._maxlen // len(self._items)))
         return self.__iadd__(self._items * (times - 1))
 
     __eq__ = _comparison(lambda left, right: left == right)
@@ -404,7 +417,7 @@ class deque:
     __ge__ = _comparison(lambda left, right: left >= right)
 
     def __repr__(self):
-        return f"deque({self._items!r})" if self.maxlen is None else f"deque({self._items!r}, maxlen={self.maxlen})"
+        return f"deque({self._items!r})" if self._maxlen is None else f"deque({self._items!r}, maxlen={self._maxlen})"
 
 
 def _check_index(index):

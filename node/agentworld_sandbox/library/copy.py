@@ -18,13 +18,13 @@ def deepcopy(value, memo=None):
         return value
     memo = {} if memo is None else memo
     if id(value) in memo:
-        return memo[id(value)][0]
+        return memo[id(value)]
     if hasattr(value, "__deepcopy__"):
         new = value.__deepcopy__(memo)
     elif isinstance(value, (tuple, frozenset)):
         parts = [deepcopy(part, memo) for part in value]
         if id(value) in memo:  # copying an item has already copied this container, through a cycle
-            return memo[id(value)][0]
+            return memo[id(value)]
         if all([part is new for part, new in zip(value, parts)]):
             new = value
         else:
@@ -33,8 +33,23 @@ def deepcopy(value, memo=None):
         new = bytearray(value)
     else:
         return _reconstruct(value, lambda part: deepcopy(part, memo), memo)
-    memo[id(value)] = new, value
+    if new is not value:
+        _remember(memo, value, new)
     return new
+
+
+def _remember(memo, value, new):
+    """Record a copy. The memo keeps the original alive too, so that no other object gets its address."""
+    memo[id(value)] = new
+    memo.setdefault(id(memo), []).append(value)
+
+
+def _create_empty(cls):
+    """Create an instance without ``__init__``. As in CPython, a ``__new__`` of the script gets no arguments."""
+    owner = cls
+    while owner.__bases__ and "__new__" not in owner.__dict__:
+        owner = owner.__bases__[0]
+    return (cls if "__module__" in owner.__dict__ else object).__new__(cls)
 
 
 def _reconstruct(value, copy_part, memo):
@@ -46,8 +61,8 @@ def _reconstruct(value, copy_part, memo):
     for name in () if cls in containers else ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"):
         if hasattr(cls, name):
             raise TypeError(f"copy does not call {name} in rules; define __copy__ and __deepcopy__")
-    new = cls() if cls in containers else object.__new__(cls)
-    memo[id(value)] = new, value
+    new = cls() if cls in containers else _create_empty(cls)
+    _remember(memo, value, new)
     if isinstance(value, containers):
         source, target = value, new
         if cls not in containers:  # a subclass of a container: bypass the methods that it overrides

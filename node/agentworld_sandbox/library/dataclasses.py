@@ -7,12 +7,26 @@ MicroPython does not keep annotations, so agentworld_sandbox.dialect adds a tupl
 import copy
 
 
-class _Missing:
-    def __repr__(self):
-        return "MISSING"
+class _MISSING_TYPE:
+    pass
 
 
-MISSING = _Missing()
+class _MappingProxy:
+    def __init__(self, mapping):
+        self._mapping = mapping
+
+    def __getattr__(self, name):
+        if name not in ("copy", "get", "items", "keys", "values"):
+            raise AttributeError(name)
+        return getattr(self._mapping, name)
+
+    __getitem__, __contains__ = lambda self, key: self._mapping[key], lambda self, key: key in self._mapping
+    __iter__, __len__ = lambda self: iter(self._mapping), lambda self: len(self._mapping)
+    __eq__, __or__ = lambda self, other: self._mapping == other, lambda self, other: self._mapping | other
+    __str__, __repr__ = lambda self: str(self._mapping), lambda self: f"mappingproxy({self._mapping!r})"
+
+
+MISSING = _MISSING_TYPE()
 KW_ONLY = InitVar = None
 
 
@@ -25,7 +39,7 @@ class Field:
         self.name = ""
         self.default, self.default_factory, self.init, self.repr = default, default_factory, init, repr
         self.hash, self.compare, self.kw_only = hash, compare, kw_only
-        self.metadata = {} if metadata is None else metadata
+        self.metadata = _MappingProxy({} if metadata is None else metadata)
         self.is_init_var = False
 
 
@@ -81,34 +95,15 @@ def _is_unhashable(value):
     return False
 
 
-def dataclass(
-    cls=None, *, init=True, repr=True, eq=True, order=False, unsafe_hash=False, frozen=False, match_args=True,
-    kw_only=False, slots=False
-):  # fmt: skip
-    if cls is None:
-        return lambda target: dataclass(
-            target, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only,
-            slots=slots
-        )  # fmt: skip
-    if order and not eq:
-        raise ValueError("eq must be true if order is true")
-    namespace, all_fields = cls.__dict__, _collect_fields(cls, kw_only)
-    if any([getattr(base, "_is_frozen", frozen) != frozen for base in cls.__bases__]):
-        raise TypeError("a dataclass must be frozen exactly if its base is")
-    generated = {"__setattr__": frozen, "__delattr__": frozen, "__hash__": unsafe_hash, "__slots__": slots}
-    for name, is_generated in generated.items():
-        if is_generated and name in namespace:
-            raise TypeError(f"Cannot overwrite attribute {name} in class {cls.__name__}")
-    fields = [spec for spec in all_fields.values() if not spec.is_init_var]
+def _create_init(cls, all_fields, frozen):
     positional = [spec.name for spec in all_fields.values() if spec.init and not spec.kw_only]
     last_default = ""
     for name in positional:
         spec = all_fields[name]
         if spec.default is not MISSING or spec.default_factory is not MISSING:
             last_default = name
-        elif last_default and init:
+        elif last_default:
             raise TypeError(f"non-default argument '{name}' follows default argument '{last_default}'")
-    compared = [spec.name for spec in fields if spec.compare]
 
     def __init__(_self, *args, **kwargs):
         if len(args) > len(positional):
@@ -137,6 +132,39 @@ def dataclass(
                 setattr(_self, name, value)
         if hasattr(_self, "__post_init__"):
             _self.__post_init__(*init_vars)
+
+    return __init__
+
+
+def _inherited_slots(cls):
+    names = []
+    for base in cls.__bases__:
+        own = base.__dict__.get("__slots__", ())
+        names += [*([own] if isinstance(own, str) else own), *_inherited_slots(base)]
+    return names
+
+
+def dataclass(
+    cls=None, *, init=True, repr=True, eq=True, order=False, unsafe_hash=False, frozen=False, match_args=True,
+    kw_only=False, slots=False
+):  # fmt: skip
+    if cls is None:
+        return lambda target: dataclass(
+            target, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only,
+            slots=slots
+        )  # fmt: skip
+    if order and not eq:
+        raise ValueError("eq must be true if order is true")
+    namespace, all_fields = cls.__dict__, _collect_fields(cls, kw_only)
+    if any([getattr(base, "_is_frozen", frozen) != frozen for base in cls.__bases__]):
+        raise TypeError("a dataclass must be frozen exactly if its base is")
+    generated = {"__setattr__": frozen, "__delattr__": frozen, "__hash__": unsafe_hash, "__slots__": slots}
+    for name, is_generated in generated.items():
+        if is_generated and name in namespace:
+            raise TypeError(f"Cannot overwrite attribute {name} in class {cls.__name__}")
+    fields = [spec for spec in all_fields.values() if not spec.is_init_var]
+    __init__ = _create_init(cls, all_fields, frozen) if init else None
+    compared = [spec.name for spec in fields if spec.compare]
 
     def as_text(self):
         parts = [f"{spec.name}={getattr(self, spec.name)!r}" for spec in fields if spec.repr]
@@ -175,7 +203,7 @@ def dataclass(
     elif eq and "__hash__" not in namespace:
         cls.__hash__ = None
     if slots:
-        cls.__slots__ = tuple([spec.name for spec in fields])
+        cls.__slots__ = tuple([spec.name for spec in fields if spec.name not in _inherited_slots(cls)])
     if frozen:
         cls.__setattr__ = cls.__delattr__ = reject_change
     if order:

@@ -23,10 +23,14 @@ class partial:
     def __init__(_self, _function, *args, **keywords):  # the keywords can be any usual name
         if type(_check_callable(_function)) is partial:
             _function, args, keywords = _function.func, _function.args + args, _function.keywords | keywords
-        _self.func, _self.args, _self.keywords = _function, args, keywords
+        _self._call = _function, args, keywords
+
+    func, args = property(lambda self: self._call[0]), property(lambda self: self._call[1])
+    keywords = property(lambda self: self._call[2])
 
     def __call__(_self, *args, **kwargs):
-        return _self.func(*(_self.args + args), **(_self.keywords | kwargs))
+        function, first_args, keywords = _self._call
+        return function(*(first_args + args), **(keywords | kwargs))
 
     def __repr__(self):
         named = [f"{name}={value!r}" for name, value in self.keywords.items()]

@@ -24,7 +24,7 @@ _RELEASES = {
     "f09a2c290cc0cde5": "0.3.0",
     "48eb18223800613b": "0.4.0",
     "2102cb887d9018bf": "0.5.0",
-    "07cb7993c3f7deab": "0.6.0",
+    "702c7057adbf73f4": "0.6.0",
 }
 """The first release with each interpreter, by its fingerprint.
 

@@ -30,9 +30,7 @@ def _fails(code: str, *errors: str) -> Callable[[Result], object]:
 
 
 def _has_other_digits(result: Result) -> bool:
-    if not re.search(
-        r"/=? \(complex|complex.* /|\*\*|\bpow\(|math\.(?!sqrt|fsum|hypot|dist|fmod|remainder|ldexp)", result.code
-    ):
+    if not re.search(r"\*\*|\bpow\(|math\.(?!sqrt|fsum|hypot|dist|fmod|remainder|ldexp)", result.code):
         return False
     pairs = zip(_FLOAT.findall(result.cpython), _FLOAT.findall(result.sandbox), strict=False)
     is_close = all(math.isclose(float(left), float(right), rel_tol=1e-12, abs_tol=1e-15) for left, right in pairs)

@@ -98,6 +98,20 @@ class Bag(list):
 class Point(namedtuple("Base", "x y")):
     pass
 
+class Stock:
+    items = {"tea": 2}
+    def keys(self):
+        return self.items.keys()
+    def __getitem__(self, key):
+        return self.items[key]
+
+class Sized:
+    def __new__(cls, size):
+        return object.__new__(cls)
+
+def sorted_while_changed(items):
+    items.sort(key=lambda item: (items.append(0), items.pop(), item))
+
 def filled(row):
     sheep = Animal()
     attributes = sheep.__dict__
@@ -136,6 +150,18 @@ WRITTEN_CASES = [
     "'ΟΔΟΣ ΣΑΣ.'.lower(), 'ﬁn'.title(), 'İ'.casefold(), repr('a\\u200b')",
     "sorted(range(3), key=[5, 1, 3].__getitem__), pow(3, -1, 7), (-2).to_bytes(2, 'little', signed=True)",
     "Counter(items=2, self=1), functools.partial(dict, func=1)(self=2)",
+    "'\\u30001\\xa0000\\x1f'.split(), '\\u2003a\\x85'.strip(), '\\xa0'.isspace(), b'\\xa0\\x1c'.strip()",
+    "'a\\u202fb c'.rsplit(None, 2), '\\xe9\\u200b'.rstrip()",
+    "dict(Stock()), (1 + 2j) / (3 + 7j), (1e200 + 1j) / (1e200 + 1e200j), math.trunc(True)",
+    "copy.copy(Sized(1))",
+    "sorted_while_changed([2, 1])",
+    "setattr(deque(), 'maxlen', 3)",
+    "setattr(functools.partial(dict), 'args', ())",
+    "field(metadata={'unit': 'kg'}).metadata.get('unit'), dict(field(metadata={'a': 1}).metadata)",
+    "field().metadata.update(unit='kg')",
+    "type('Pair', (tuple,), {'__slots__': 'name'})",
+    "type('a\\0', (), {})",
+    "'{0:{1:{2}}}'.format('a', 's', '')",
     "[list(group) for _, group in list(itertools.groupby('aab'))]",
 ]
 
