@@ -382,53 +382,24 @@ class _MembershipReconciler:
         statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
         collector = self._create_collector(current, before, acting=acting)
         external_drafts = [draft for draft in await collector.of_others(statements) if not self._is_obsolete(draft)]
-        used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
         complete = [draft.document for draft in external_drafts if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
-        has_quorum = is_quorum(current, self._present_members(current))
-        # The nodes may activate this directory even if it trusts a key that is revoked by now.
-        stored_next = (
-            signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
-        )
-        result = replace(
-            result,
-            statements=statements,
-            revocations=plan_revocations(
-                self._topology.keys,
-                current,
-                statements,
-                own_key_ids={*self._key_ids(), *used_ids},
-                omitted=self._history.omitted,
-                present=self._present_members(current),
-                pending=stored_next,
-                is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
-            ),
-            has_quorum=has_quorum,
-            refused_directory=self._lasting_refusal(current, before, has_quorum=has_quorum),
-            refused_until_ms=before.refused_until_ms,
-        )
+        result = self._with_revocation_plan(current, replace(result, statements=statements), before, signed)
         if acting:
             result = await self._revoke(current, result, signed, collector)
         else:
             result = replace(result, unsigned=before.unsigned)
-        # Step 3: plan. Drop the stored next directory if it is outdated, or trusts a key that has since been revoked.
-        revoked = [item.key_id for item in self._revoked_keys(current, result.statements)]
-        if signed.directory is not None and is_valid_successor(current, signed.directory, revoked):
-            result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
-        if result.pending is None:
-            result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
+
+        # Step 3: plan.
+        result = self._with_pending_directory(current, result, signed, collector, complete=complete)
         inputs = self._plan_inputs(current, result)
         plan = plan_membership(inputs)
-        result = replace(result, plan=plan)
         incomplete = [draft for draft in external_drafts if draft.lacks()]
         own_draft = collector.waiting(result.pending, result.statements) if result.pending and collector.binds else None
         own_drafts = [own_draft] if own_draft else []
-        unwanted = {
-            draft.file_name: changes
-            for draft in (own_drafts if collector.binds else incomplete)
-            if (changes := find_unwanted_changes(inputs, draft, peer_ids=self._observation.peer_ids))
-        }
-        result = replace(result, unwanted_changes=unwanted, approved=tuple(collector.approved(result.statements)))
+        unwanted = self._find_unwanted_changes(inputs, own_drafts if collector.binds else incomplete)
+        approved = tuple(collector.approved(result.statements))
+        result = replace(result, plan=plan, unwanted_changes=unwanted, approved=approved)
 
         # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
         if acting:
@@ -439,6 +410,62 @@ class _MembershipReconciler:
             result = _with_unsigned(result, own_drafts)
         has_unknown_successor = self._has_unknown_successor(current, result.pending, refusal=result.refused_directory)
         return replace(result, has_unknown_successor=has_unknown_successor)
+
+    def _with_revocation_plan(
+        self, current: Directory, result: MembershipResult, before: MembershipResult, signed: SignedDocuments
+    ) -> MembershipResult:
+        """Add the plan for the requested revocations, the state of the quorum, and a rejection that still applies."""
+        used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
+        present = self._present_members(current)
+        has_quorum = is_quorum(current, present)
+        # The nodes may activate this directory even if it trusts a key that is revoked by now.
+        stored_next = (
+            signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
+        )
+        return replace(
+            result,
+            revocations=plan_revocations(
+                self._topology.keys,
+                current,
+                result.statements,
+                own_key_ids={*self._key_ids(), *used_ids},
+                omitted=self._history.omitted,
+                present=present,
+                pending=stored_next,
+                is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
+            ),
+            has_quorum=has_quorum,
+            refused_directory=self._lasting_refusal(current, before, has_quorum=has_quorum),
+            refused_until_ms=before.refused_until_ms,
+        )
+
+    def _with_pending_directory(
+        self,
+        current: Directory,
+        result: MembershipResult,
+        signed: SignedDocuments,
+        collector: SignatureCollector,
+        *,
+        complete: Iterable[object],
+    ) -> MembershipResult:
+        """Add the next directory: the stored one, or else one of the ``complete`` documents that others have signed.
+
+        The stored directory is dropped if it is outdated, or trusts a key that has since been revoked.
+        """
+        revoked = [item.key_id for item in self._revoked_keys(current, result.statements)]
+        if signed.directory is not None and is_valid_successor(current, signed.directory, revoked):
+            result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
+        if result.pending is None:
+            result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
+        return result
+
+    def _find_unwanted_changes(self, inputs: MembershipInputs, drafts: Iterable[Draft]) -> dict[str, tuple[str, ...]]:
+        """Return the changes that the manifests no longer ask for, by the file name of each draft that has any."""
+        return {
+            draft.file_name: changes
+            for draft in drafts
+            if (changes := find_unwanted_changes(inputs, draft, peer_ids=self._observation.peer_ids))
+        }
 
     def _lasting_refusal(self, current: Directory, before: MembershipResult, *, has_quorum: bool) -> Refusal | None:
         """Return the nodes' last rejection of a directory, unless it is time to sign another one."""
