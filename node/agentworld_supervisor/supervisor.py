@@ -615,7 +615,7 @@ def _describe_copy(own: Path, other: Path, pid: int) -> str:
     subject = "the original" if copies == [own] else "a copy"
     return (
         f"{subject} of this world is running in {other} (process {pid}). Both sign with the same keys, and their"
-        f" histories diverge; stop the copy with `agentworld down --data {target}`"
+        f" histories diverge; stop the copy with `agentworld down --data {target} --skip-takeover`"
     )
 
 

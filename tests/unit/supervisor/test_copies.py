@@ -80,7 +80,8 @@ def test_a_copy_is_separated_from_its_original(original: Path, *, has_instance: 
     assert not ports(copy) & ports(original)
     assert not (copy / DATABASE).samefile(original / DATABASE)
     assert not any((copy / name).exists() for name in ("share.json", "nodes/aurora-0/internal.json"))
-    assert all(f"down --data {copy}" in _describe_copy(*pair, 1) for pair in ((copy, original), (original, copy)))
+    advice = f"down --data {copy} --skip-takeover"
+    assert all(advice in _describe_copy(*pair, 1) for pair in ((copy, original), (original, copy)))
 
 
 @pytest.mark.parametrize("event", ["lost", "damaged", "put back", "reused inode", "snapshot", "other machine"])
