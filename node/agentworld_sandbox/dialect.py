@@ -21,7 +21,7 @@ from agentworld_core.world.modules.script_names import Namespace
 from agentworld_sandbox.rewrites import NEWER_API_NAMES
 from agentworld_sandbox.script_calls import certain_spellings
 from agentworld_sandbox.script_errors import raise_errors
-from agentworld_sandbox.script_imports import IO_REMEDY, check_members, find_defined_names
+from agentworld_sandbox.script_imports import IO_REMEDY, find_defined_names, find_missing_members
 from agentworld_sandbox.script_types import walk_evaluated
 from agentworld_sandbox.source_edits import STRING_OR_COMMENT, Edits
 
@@ -198,9 +198,9 @@ def _find_errors(name: str, namespace: Namespace, *, native: bool) -> Iterator[I
         if problem := _explain_unsupported(node):
             yield script_error(name, node.lineno, *problem)  # type: ignore[attr-defined]
         if isinstance(node, ast.FunctionDef):
-            _check_parameters(name, node)
-    check_members(name, namespace)
-    _check_views(name, tree, nodes)
+            yield from _find_signature_errors(name, node)
+    yield from find_missing_members(name, namespace)
+    yield from _find_view_errors(name, tree, nodes)
     yield from _find_unknown_api_names(name, nodes)
     if not any(type(node).__name__ in _UNSUPPORTED_SYNTAX for node in nodes):  # it may define names
         yield from _find_undefined_names(name, tree)
@@ -369,8 +369,8 @@ def _defined_names(node: ast.stmt) -> list[str]:
     return [part.id for part in ast.walk(node) if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)]
 
 
-def _check_parameters(name: str, function: ast.FunctionDef) -> None:
-    """Raise InvalidField if a rule's signature cannot accept the arguments that its decorator will pass."""
+def _find_signature_errors(name: str, function: ast.FunctionDef) -> Iterator[InvalidField]:
+    """Yield an error if a rule's signature cannot accept the arguments that its decorator will pass."""
     for decorator in function.decorator_list:
         called = decorator.func if isinstance(decorator, ast.Call) else None
         if len(function.decorator_list) > 1 or not isinstance(called, ast.Name) or called.id not in _RULE_SIGNATURES:
@@ -382,23 +382,23 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
         too_many = _requires_more(function.args, count) and called.id != "on"
         if too_many or _accepts_fewer(function.args, count):
             problem = f"{function.name}() is called with {description}"
-            raise script_error(name, function.lineno, problem, f"write def {function.name}({names})")
+            yield script_error(name, function.lineno, problem, f"write def {function.name}({names})")
 
 
-def _check_views(name: str, tree: ast.Module, nodes: Sequence[ast.AST]) -> None:
-    """Raise InvalidField if ``@view`` has parentheses, or if its function cannot take the two arguments of a view."""
+def _find_view_errors(name: str, tree: ast.Module, nodes: Sequence[ast.AST]) -> Iterator[InvalidField]:
+    """Yield an error if ``@view`` has parentheses, or if its function cannot take the two arguments of a view."""
     spellings = certain_spellings(tree, "view")
     for function in (node for node in nodes if isinstance(node, ast.FunctionDef)):
         for decorator in function.decorator_list:
             if isinstance(decorator, ast.Call) and ast.unparse(decorator.func) in spellings:
-                raise script_error(
+                yield script_error(
                     name, decorator.lineno, "@view takes no arguments", "write @view without parentheses"
                 )
         # Only the innermost decorator gets the function itself. Another decorator may change the signature.
         is_view = bool(function.decorator_list) and ast.unparse(function.decorator_list[-1]) in spellings
         if is_view and (_requires_more(function.args, 2) or _accepts_fewer(function.args, 2)):
             problem = "a view takes the state and the id of an agent"
-            raise script_error(name, function.lineno, problem, f"write def {function.name}(state, agent)")
+            yield script_error(name, function.lineno, problem, f"write def {function.name}(state, agent)")
 
 
 def _requires_more(parameters: ast.arguments, count: int) -> bool:

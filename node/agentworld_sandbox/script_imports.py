@@ -78,8 +78,8 @@ def _list_modules(node: ast.Import | ast.ImportFrom, file: Namespace) -> Iterato
         yield from with_parents(module) if module in file.modules else [module]
 
 
-def check_members(name: str, file: Namespace) -> None:
-    """Raise InvalidField if a file imports a name that a local module lacks, or uses one that is never imported."""
+def find_missing_members(name: str, file: Namespace) -> Iterator[InvalidField]:
+    """Yield an error for each name that a file imports from a local module that lacks it."""
     nodes = walk_evaluated(file.tree)
     guarded = {part for node in nodes if isinstance(node, ast.Try) for line in node.body for part in ast.walk(line)}
     for node in nodes:
@@ -98,7 +98,7 @@ def check_members(name: str, file: Namespace) -> None:
                 remedy += ", outside `if TYPE_CHECKING:`"
             elif is_package(source.key):
                 remedy += f", or {_describe_missing_file(f'{module}.{alias.name}')}"
-            raise script_error(name, node.lineno, f"{module} has no {alias.name}", remedy)
+            yield script_error(name, node.lineno, f"{module} has no {alias.name}", remedy)
 
 
 def find_hidden_files(trees: Mapping[str, ast.Module]) -> Iterator[BuildWarning]:

@@ -81,6 +81,15 @@ def test_all_unsupported_names_of_all_files_are_reported_at_once():
     assert all(word in error for word, error in zip(expected, errors, strict=True)), errors
 
 
+def test_a_missing_local_name_or_a_wrong_signature_hides_no_other_error():
+    source = "from model import gone, lost\nfrom agentworld import every_beat, view\n"
+    source += "@every_beat()\ndef grow():\n    id(foo)\n@view\ndef see():\n    pass\n"
+    errors = errors_of(source, model="A = 1\n")
+    expected = ["grow() is called", "id()", "model has no gone", "model has no lost", "a view takes", "foo is"]
+    assert len(errors) == len(expected), errors
+    assert all(word in error for word, error in zip(expected, errors, strict=True)), errors
+
+
 def test_the_number_of_errors_is_bounded():
     errors = errors_of("\n".join(f"name_{number}" for number in range(40)))
     assert (len(errors), errors[-1]) == (17, "further errors are not shown")
