@@ -32,6 +32,11 @@ def with_overrides(source: bytes, overrides: Mapping[str, str]) -> bytes:
     return _COMMENT.sub(b"", source) + (_PREFIX + pairs.encode() if pairs else b"")
 
 
+def order_sources(source: bytes, imports: Mapping[str, bytes]) -> list[bytes]:
+    """Return a script's files in a fixed order. The last one that defines a name provides its original value."""
+    return [*(imports[key] for key in sorted(imports)), source]
+
+
 def describe_overrides(*sources: bytes) -> dict[str, dict[str, str]]:
     """Return the entry for a module's description, if any parameter of its files is overridden."""
     overrides = {name: original for source in sources for name, original in read_overrides(source).items()}

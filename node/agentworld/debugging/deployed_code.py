@@ -10,7 +10,7 @@ from agentworld.embedded_source import read_entry, read_files
 from agentworld.modules import ScriptSource
 from agentworld.parameters import literal_values, set_parameters
 from agentworld.values import alone
-from agentworld_client.overrides import hash_value
+from agentworld_client.overrides import hash_value, order_sources
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import script_id
 from agentworld_core.world.modules.generated_names import with_earlier_names
@@ -64,7 +64,7 @@ def inherit_parameters(
         return code, ()
     imported = [file.text for file in read_files(deployed).values()][1:]
     recorded = _merge_values(code.path, [*imported, _read_script(deployed, script_id(code.path.stem))])
-    defaults = _merge_values(code.path, [*reversed([*code.imports.values()]), code.source])
+    defaults = _merge_values(code.path, order_sources(code.source, code.imports))
     inherited, notes = [], []
     for name, value in defaults.items():
         if name not in keep and overridden.get(name) == hash_value(value):
