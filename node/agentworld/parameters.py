@@ -10,7 +10,7 @@ import ast
 import json
 import math
 import numbers
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -25,7 +25,7 @@ from agentworld_client.overrides import hash_value, read_overrides, with_overrid
 from agentworld_client.util.numpy_values import fits_float, is_whole_float, library_of, unwrap
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
-from agentworld_core.world.modules.script_names import Namespace, file_of
+from agentworld_core.world.modules.script_names import Definition, Namespace, file_of
 from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def share(
     return _share(files, values)
 
 
-def _share(scripts: Mapping[Path, Iterable[_File]], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
+def _share(scripts: Mapping[Path, Sequence[_File]], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
     parameters_by_path = {path: [name for file in files for name in file.parameters] for path, files in scripts.items()}
     names = list(dict.fromkeys(name for parameters in parameters_by_path.values() for name in parameters))
     for name in values:
@@ -74,6 +74,8 @@ def _share(scripts: Mapping[Path, Iterable[_File]], values: Mapping[str, object]
             remedy = f'pass the script, as in fork("other", ["town.py"], {name}=…) or with --module town.py'
             raise InvalidField("cannot be set without the Python script that defines it", field=name, remedy=remedy)
         if name not in names:
+            for file in (file for files in scripts.values() for file in files):
+                _parse(file.name, file.source)  # a syntax error may hide the parameter
             remedy = f"set one of {', '.join(names)}" if names else f"add a line {name.upper()} = … to the script"
             raise InvalidField(
                 f"is not a parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
@@ -115,11 +117,10 @@ def set_parameters(
         return code
     found: list[BuildWarning] = []
     files = {file.key: file for file in _list_files(code.path, code.source, code.imports)}
-    _share({code.path: files.values()}, values)
+    _share({code.path: list(files.values())}, values)
     with alone:
         for name, value in values.items():
-            defining = [file for file in files.values() if name in file.parameters]
-            files |= {file.key: file for file in _set_in_files(defining, name, value, found, imports=code.imports)}
+            files |= {file.key: file for file in _set_in_files(list(files.values()), name, value, found)}
     report(found)
     sources = {key: file.source for key, file in files.items()}
     return code._replace(source=sources.pop(""), imports=sources)
@@ -145,17 +146,66 @@ class _File:
                 raise
             return {}
 
+    @cached_property
+    def assignments(self) -> list[ast.Name | ast.Attribute]:
+        """The targets of all assignments outside functions and classes, except the first one of each parameter."""
+        try:
+            statements = self.parsed[1].body
+        except InvalidField:
+            return []
+        values = set(self.parameters.values())
+        return [
+            target
+            for line in statements
+            if getattr(line, "value", None) not in values
+            for target in _find_targets(line)
+        ]
+
+
+def _find_targets(statement: ast.stmt) -> Iterator[ast.Name | ast.Attribute]:
+    """Yield the names and attributes that a statement assigns in its own scope."""
+    nodes: list[ast.AST] = [statement]
+    for node in nodes:
+        if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Store):
+            yield node
+        elif isinstance(node, ast.AnnAssign) and node.value is None:
+            continue
+        elif not isinstance(node, ast.FunctionDef | ast.ClassDef | ast.comprehension):
+            nodes += ast.iter_child_nodes(node)
+
 
 def _list_files(path: Path, source: bytes, imports: Mapping[str, bytes]) -> list[_File]:
     return [_File(path.name, "", source), *(_File(file_of(key), key, text) for key, text in imports.items())]
 
 
-def _set_in_files(
-    files: Sequence[_File], name: str, value: object, found: list[BuildWarning], *, imports: Mapping[str, bytes]
-) -> list[_File]:
+def _is_imported_parameter(file: _File, node: ast.expr, name: str, *, imports: Mapping[str, bytes]) -> bool:
+    """Return whether an expression such as ``config.TAX`` stands for the parameter ``name`` of another file."""
+    if not isinstance(node, ast.Name | ast.Attribute):
+        return False
+    definition = Namespace(file.parsed[1], imports, key=file.key).resolve(node)
+    if not isinstance(definition, Definition) or definition.namespace.key == file.key:
+        return False
+    return definition.node in parameters_in(definition.namespace.tree).get(name, ())
+
+
+def _find_other_assignment(file: _File, name: str, imports: Mapping[str, bytes]) -> ast.expr | None:
+    """Return the first target that gives a name a value without being a parameter, as in ``TAX, TOLL = 3, 4``."""
+    for target in file.assignments:
+        if isinstance(target, ast.Name):
+            if target.id == name:
+                return target
+        elif target.attr == name and _is_imported_parameter(file, target, name, imports=imports):
+            return target
+    return None
+
+
+def _set_in_files(files: Sequence[_File], name: str, value: object, found: list[BuildWarning]) -> list[_File]:
     """Return the files that can take a value, with that value. Add the warnings to ``found``."""
+    imports = {file.key: file.source for file in files if file.key}
+    defining = [file for file in files if name in file.parameters]
     # A line such as TAX = config.TAX follows the other file.
-    own = [file for file in files if ast.unparse(file.parameters[name]).rpartition(".")[2] != name] or files
+    own = [file for file in defining if not _is_imported_parameter(file, file.parameters[name], name, imports=imports)]
+    own = own or defining
     changed, refused = {}, {}
     for file in own:
         try:
@@ -174,6 +224,10 @@ def _set_in_files(
         if repr(ast.literal_eval(file.parameters[name])) != repr(ast.literal_eval(first.parameters[name])):
             message = f"{name} has another default in {first.name}, and is now set in both files"
             found.append(BuildWarning(file.name, file.parameters[name].lineno, f"{message}; {_TWO_CONSTANTS}"))
+    for file in files:
+        if file not in refused and (target := _find_other_assignment(file, name, imports)):
+            message = f"{name} is set in {first.name}, but this line assigns another value"
+            found.append(BuildWarning(file.name, target.lineno, f"{message}; {_TWO_CONSTANTS}"))
     return list(changed.values())
 
 

@@ -6,16 +6,13 @@ import importlib
 import json
 import pickle
 import re
-import sys
-from pathlib import Path
 
 import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-import agentworld
 from agentworld import Refused
-from agentworld.parameters import Typed, with_parameters
+from agentworld.parameters import Typed
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_cli.app import app
@@ -49,12 +46,9 @@ def fail(state, action):
 
 
 @pytest.fixture
-def shop(tmp_path, monkeypatch):
-    (tmp_path / "shop.py").write_text(RULES, encoding="utf-8")
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(agentworld, "script", agentworld.Script())
-    yield tmp_path / "shop.py"
-    sys.modules.pop("shop", None)
+def shop(layout):
+    layout.rules.write_text(RULES, encoding="utf-8")
+    return layout.script
 
 
 def bought(world, count=1):
@@ -78,20 +72,22 @@ def test_parameters_apply_to_derived_values_and_preserve_line_numbers(shop, nati
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_fork_keeps_parameters_and_does_not_need_the_script_file(shop, native):
+def test_fork_keeps_parameters_and_does_not_need_the_script_file(shop, layout, native):
     world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
     assert bought(world.fork("anew", [shop])) == [1, 20, ["tea"]]
     shop.unlink()
+    layout.rules.unlink(missing_ok=True)
     future = pickle.loads(pickle.dumps(world)).fork("dear", FEE=30)
     assert (bought(future, 7), bought(world, 7)) == ([7, 60, ["salt"]], [7, 40, ["salt"]])
 
 
 @pytest.mark.slow
-def test_replay_with_parameters_does_not_need_the_script_file(shop):
+def test_replay_with_parameters_does_not_need_the_script_file(shop, layout):
     world = World([shop], FEE=20, MOST=7, GOODS=("salt",))
     bought(world, 7)
     world.export(archive := shop.with_name("shop.tar"))
     shop.unlink()
+    layout.rules.unlink(missing_ok=True)
     result = invoke("verify", "--replay", archive)
     assert (result.exit_code, world.state_root in result.stdout) == (0, True)
 
@@ -104,20 +100,21 @@ def test_parameter_is_set_in_every_script_that_defines_it(shop):
     assert (bought(world, 7)[1], world.agent("ada").act("inn.stay").results["inn"]) == (40, 20)
 
 
-def test_call_sets_parameters_for_one_call_only(shop):
-    rule = importlib.import_module("shop").buy
+def test_call_sets_parameters_for_one_call_only(shop, layout):
+    rule = importlib.import_module(layout.module).buy
     assert call(rule, {}, {"count": 7}, FEE=20, MOST=7).result == [7, 40, ["tea"]]
     assert call(rule, {}, {"count": 5}).result == [5, 20, ["tea"]]
     with pytest.raises(Refused, match="from 1 to 5"):
         call(rule, {}, {"count": 7})
-    with pytest.raises(InvalidField, match=r"^FEES: .* shop\.py"):
+    with pytest.raises(InvalidField, match=rf"^FEES: .* {re.escape(layout.rules.name)}"):
         call(rule, {}, {"count": 1}, FEES=20)
 
 
-def test_call_uses_its_parameters_in_the_sandbox_comparison(shop):
-    shop.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
+@pytest.mark.slow
+def test_call_uses_its_parameters_in_the_sandbox_comparison(layout):
+    layout.rules.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
     with pytest.raises(AssertionError, match=r"^fail\(\) .*out_of_fuel"):
-        call(importlib.import_module("shop").fail, {}, MOST=1_000_000)
+        call(importlib.import_module(layout.module).fail, {}, MOST=1_000_000)
 
 
 @pytest.mark.parametrize(
@@ -150,9 +147,9 @@ def test_unknown_parameters_and_invalid_values_are_rejected(shop, name, value, t
         (b"def f():\n    FEE = 1\n", "^FEE: .* FEE = "),
     ],
 )
-def test_script_is_rejected_if_the_override_would_not_take_effect(source, says):
+def test_script_is_rejected_if_the_override_would_not_take_effect(layout, source, says):
     with pytest.raises(InvalidField, match=says):
-        with_parameters(Path("shop.py"), source, {"FEE": 2})
+        layout.with_parameters(source, {"FEE": 2})
 
 
 def test_a_world_without_scripts_has_no_parameters(text_snapshot):
@@ -175,23 +172,23 @@ def test_a_world_without_scripts_has_no_parameters(text_snapshot):
         ("GUEST", Typed("ada"), "ada"),
     ],
 )
-def test_parameter_values_are_converted_and_escaped_correctly(name, given, value):
+def test_parameter_values_are_converted_and_escaped_correctly(layout, name, given, value):
     source = b"\xef\xbb\xbf" + RULES.partition("@on")[0].replace("\n", "\r\n").encode()
     names = {}
-    exec(with_parameters(Path("shop.py"), source, {name: given}), names)
+    exec(layout.with_parameters(source, {name: given}), names)
     assert repr(names[name]) == repr(value)
 
 
-def test_setting_the_default_value_leaves_the_source_unchanged():
-    assert with_parameters(Path("shop.py"), b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
+def test_setting_the_default_value_leaves_the_source_unchanged(layout):
+    assert layout.with_parameters(b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_edited", [False, True])
-def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(shop, is_edited):
+def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(shop, layout, is_edited):
     world = World([shop])
     world.export(one := shop.with_name("one.tar"))
-    shop.write_text(RULES.replace("count, TWICE", "TWICE, count") if is_edited else RULES, encoding="utf-8")
+    layout.rules.write_text(RULES.replace("count, TWICE", "TWICE, count") if is_edited else RULES, encoding="utf-8")
     world.fork("dear", [shop], FEE=21, SHARE=0.5).export(other := shop.with_name("other.tar"))
     found = json.loads(invoke("compare", other, "--source", one, "-o", "json").stdout)
     assert (found["parameters"], found["only_parameters"]) == ({"shop": {"FEE": ["10", "21"]}}, not is_edited)

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import importlib
 import json
-import sys
 import warnings
 from pathlib import Path
 
 import pytest
 
-import agentworld
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_core.errors import InvalidField
 from agentworld_supervisor.module_build import build_source
 from tests.unit.agentworld.test_parameters import invoke
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("layout", ["flat", "package"], indirect=True)]
 
 TRADING = """from typing import Annotated
 from agentworld import on
@@ -30,19 +28,12 @@ def sell(state, action, count: Annotated[int, range(1, MOST + 1)] = 1):
 CONFIG = "from typing import Annotated\nTAX: Annotated[int, range(101)] = 10\nMOST = 5\n"
 
 
-@pytest.fixture(params=["", "market/"], ids=["flat", "package"])
-def shop(request, tmp_path, monkeypatch):
+@pytest.fixture
+def shop(layout):
     """A script that only imports its rules, whose constants are in a third file."""
-    folder = request.param
-    (tmp_path / folder).mkdir(exist_ok=True)
-    (tmp_path / f"{folder}config.py").write_text(CONFIG)
-    (tmp_path / f"{folder}trading.py").write_text(TRADING.format(config=".config" if folder else "config"))
-    (tmp_path / "shop.py").write_text(f"import {folder.replace('/', '.')}trading\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(agentworld, "script", agentworld.Script())
-    yield tmp_path / "shop.py"
-    for name in ("config", "trading", "market", "market.config", "market.trading"):
-        sys.modules.pop(name, None)
+    layout.rules.with_name("config.py").write_text(CONFIG)
+    layout.rules.write_text(TRADING.format(config=".config" if "." in layout.module else "config"))
+    return layout.script
 
 
 def tax(world, **payload):
@@ -65,8 +56,8 @@ def test_a_world_and_its_forks_use_the_value(shop, mode):
     assert others[1].verify()
 
 
-def test_a_unit_test_uses_the_value_for_one_call(shop):
-    sell = importlib.import_module(shop.read_text().split()[1]).sell
+def test_a_unit_test_uses_the_value_for_one_call(shop, layout):
+    sell = importlib.import_module(layout.module).sell
     assert [call(sell, {}, {"count": 7}, TAX=2, MOST=7).result, call(sell, {}, {}).result] == [
         14,
         10,
@@ -83,6 +74,13 @@ def test_the_cli_and_a_world_module_build_the_same_code(shop):
     assert built.code != build_source(files, "shop.py", {}).code
 
 
+@pytest.mark.filterwarnings("ignore:.*has another default")
+def test_the_cli_and_a_world_build_the_same_code_from_different_defaults(shop, layout):
+    append(layout.rules, "TAX = 3")
+    assert invoke("module", "build", shop, "--set", "TAX=20").exit_code == 0
+    assert World([shop.with_suffix(".wasm")]).state_root == World([shop], TAX=20).state_root
+
+
 def test_errors_name_the_file_and_the_known_parameters(shop):
     with pytest.raises(InvalidField, match=r"TAX of (market/)?config\.py: must be"):
         World([shop], TAX=200)
@@ -95,14 +93,24 @@ def test_errors_name_the_file_and_the_known_parameters(shop):
     [
         ("TAX = 10", None),
         ("from {config} import TAX as BASE; import {config} as settings; TAX = settings.TAX", None),
+        ("import {config} as settings; TAX = settings.TAX * 2", "TAX is computed"),
+        ("from {config} import TAX as BASE; TAX = BASE", None),
+        ("from {config} import TAX; TAX += 1", "this line assigns another value"),
+        ("def f():\n    TAX = 3\nclass C:\n    TAX = 3\nC.TAX = 4\nALL = [TAX for TAX in (1, 2)]", None),
+        ("class Old:\n    TAX = 3\nTAX = Old.TAX", "keeps its value in this file"),
+        *[
+            (line, r"TAX is set in (market/)?config\.py, but this line assigns another value")
+            for line in ("TAX, TOLL = 3, 4", "TAX = TOLL = 3", "if True:\n    TAX = 3")
+        ],
+        ("import {config} as settings; settings.TAX = 3", "this line assigns another value"),
         ("TAX = 3", r"TAX has another default in shop\.py, and is now set in both files"),
         ("TAX = 2 * 5", r"TAX is set in (market/)?config\.py, but keeps its value in this file"),
     ],
 )
-def test_a_name_in_two_files_is_never_set_in_one_without_a_word(shop, line, warning):
-    append(shop, line.format(config=shop.read_text().split()[1].replace("trading", "config")))
+def test_a_name_in_two_files_is_never_set_in_one_without_a_word(shop, layout, line, warning):
+    append(shop, line.format(config=layout.module.replace("trading", "config")))
     with pytest.warns(UserWarning, match=warning) if warning else warnings.catch_warnings(action="error"):
-        assert tax(World([shop], TAX=50)) == 50
+        assert tax(World([shop], fast=True, TAX=50)) == 50
 
 
 def test_a_value_that_only_the_script_can_take_is_set_there_with_a_warning(shop):
@@ -111,7 +119,17 @@ def test_a_value_that_only_the_script_can_take_is_set_there_with_a_warning(shop)
         assert tax(World([shop], TAX="high")) == 10
 
 
-def test_the_debugger_inherits_the_value(shop):
+def test_an_annotation_uses_the_new_value_of_an_imported_parameter(shop, layout):
+    append(layout.rules, "LEAST: Annotated[int, range(MOST)] = 1")
+    World([shop], fast=True, MOST=9, LEAST=8)
+    with pytest.raises(InvalidField, match="from 0 to 2, not 4"):
+        World([shop], fast=True, MOST=3, LEAST=4)
+
+
+@pytest.mark.filterwarnings("ignore:.*has another default")
+@pytest.mark.parametrize("line", ["", "TAX = 3"])
+def test_the_debugger_inherits_the_value(shop, layout, line):
+    append(layout.rules, line)
     world = World([shop], TAX=20)
     tax(world)
     world.export(shop.parent / "world.tar")

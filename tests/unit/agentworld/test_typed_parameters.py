@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from agentworld.parameters import Typed, with_parameters
+from agentworld.parameters import Typed
 from agentworld_core.errors import InvalidField
 
 
-def set_value(declaration, text):
+def set_value(layout, declaration, text):
     source = f"from typing import *\nMotto = str | None\nX{declaration}\n"
     names = {}
-    exec(with_parameters(Path("inn.py"), source.encode(), {"X": Typed(text)}), names)
+    exec(layout.with_parameters(source.encode(), {"X": Typed(text)}), names)
     return names["X"]
 
 
@@ -52,8 +50,8 @@ def set_value(declaration, text):
         (" = 'a'", "[true]", "[true]"),
     ],
 )
-def test_value_is_parsed_according_to_the_parameter_type(declaration, text, value):
-    assert repr(set_value(declaration, text)) == repr(value)
+def test_value_is_parsed_according_to_the_parameter_type(layout, declaration, text, value):
+    assert repr(set_value(layout, declaration, text)) == repr(value)
 
 
 @pytest.mark.parametrize(
@@ -66,7 +64,7 @@ def test_value_is_parsed_according_to_the_parameter_type(declaration, text, valu
         (": float | None = None", "much", "must be a number or null, not 'much'"),
     ],
 )
-def test_an_error_shows_the_value_as_it_was_typed(declaration, text, message):
+def test_an_error_shows_the_value_as_it_was_typed(layout, declaration, text, message):
     with pytest.raises(InvalidField) as error:
-        set_value(declaration, text)
+        set_value(layout, declaration, text)
     assert error.value.message == message
