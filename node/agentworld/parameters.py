@@ -168,6 +168,8 @@ def _find_targets(statement: ast.stmt) -> Iterator[ast.Name | ast.Attribute]:
     for node in nodes:
         if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Store):
             yield node
+        elif isinstance(node, ast.alias) and node.asname and node.asname != node.name:
+            yield ast.copy_location(ast.Name(node.asname), node)
         elif isinstance(node, ast.AnnAssign) and node.value is None:
             continue
         elif not isinstance(node, ast.FunctionDef | ast.ClassDef | ast.comprehension):

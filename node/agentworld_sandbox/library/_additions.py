@@ -1,4 +1,4 @@
-"""Built-ins and methods that MicroPython lacks, and the helpers that agentworld_sandbox.dialect generates calls to.
+"""Built-ins and methods that MicroPython lacks, and the helpers that agentworld_sandbox.rewrites generates calls to.
 
 This directory is the standard library of rule scripts. Its files run only in MicroPython and are compiled into rule
 modules, so any change to their code changes the hash of newly built modules. Docstrings and comments are stripped

@@ -1,6 +1,6 @@
 """A subset of Python's ``dataclasses`` for rule scripts.
 
-MicroPython does not keep annotations, so agentworld_sandbox.dialect adds a tuple of field names to each class as
+MicroPython does not keep annotations, so agentworld_sandbox.rewrites adds a tuple of field names to each class as
 ``__annotations__``. In it, ``*`` stands for ``KW_ONLY``, and the name of an ``InitVar`` starts with ``!``.
 """
 

@@ -103,6 +103,7 @@ def test_errors_name_the_file_and_the_known_parameters(shop):
             for line in ("TAX, TOLL = 3, 4", "TAX = TOLL = 3", "if True:\n    TAX = 3")
         ],
         ("import {config} as settings; settings.TAX = 3", "this line assigns another value"),
+        ("TAX = 10; from {config} import MOST as TAX", "this line assigns another value"),
         ("TAX = 3", r"TAX has another default in shop\.py, and is now set in both files"),
         ("TAX = 2 * 5", r"TAX is set in (market/)?config\.py, but keeps its value in this file"),
     ],

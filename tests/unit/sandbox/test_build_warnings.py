@@ -37,6 +37,22 @@ def warnings_of(source, beside=None):
     return [str(warning) for warning in found]
 
 
+@pytest.fixture(params=["shop.py", "trading.py", "market/trading.py"])
+def rules_file(request):
+    """The file with the rules: the script itself, a file next to it, or a file in a package."""
+    return request.param
+
+
+def warnings_in(file, source, folder):
+    if file == "shop.py":
+        return warnings_of(source)
+    (folder / file).parent.mkdir(exist_ok=True)
+    (folder / file).write_text(HEADER + source)
+    found, script = [], f"import {file.removesuffix('.py').replace('/', '.')}\n"
+    build_script("shop.py", script.encode(), beside=folder, report=found.extend)
+    return [str(warning) for warning in found]
+
+
 BUY = rule('on("shop.buy")', 'emit("shop.sold")')
 SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
 
@@ -61,9 +77,9 @@ SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
         (rule('on_event("till.pay")', "return trigger.actor"), "3: .*not events"),
     ],
 )
-def test_a_mistake_is_reported_at_its_line(source, expected):
-    (warning,) = warnings_of(source)
-    assert re.match(f"shop.py:{expected}", warning)
+def test_a_mistake_is_reported_at_its_line(source, expected, rules_file, tmp_path):
+    (warning,) = warnings_in(rules_file, source, tmp_path)
+    assert re.match(f"{rules_file}:{expected}", warning)
 
 
 @pytest.mark.parametrize(
@@ -80,8 +96,8 @@ def test_a_mistake_is_reported_at_its_line(source, expected):
         rule('on("shop.ring")', "ring()") + 'def ring():\n    emit("shop.ring")\n',
     ],
 )
-def test_no_warning_is_given_without_evidence_of_a_mistake(source):
-    assert warnings_of(source) == []
+def test_no_warning_is_given_without_evidence_of_a_mistake(source, rules_file, tmp_path):
+    assert warnings_in(rules_file, source, tmp_path) == []
 
 
 @pytest.mark.parametrize(
