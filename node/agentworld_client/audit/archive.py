@@ -11,6 +11,7 @@ import array
 import asyncio
 import logging
 import os
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -71,6 +72,7 @@ class ArchiveSource:
             self._file: BinaryIO = path.open("rb")
         except OSError as error:
             raise InvalidField(f"cannot be read: {error.strerror}", field="archive", value=path) from error
+        self._file_lock = threading.RLock()  # several threads can read blocks, and they share the position in the file
         self._index_path = index_path(path)
         self._index: ArchiveIndex | None = None
         self._offsets: array.array[int] | None = None
@@ -283,11 +285,12 @@ class ArchiveSource:
 
         From then on, the index only provides older snapshots.
         """
-        if self._offsets is None:
-            offsets = self._scan_blocks()
-            self._read_back(offsets[-1])
-            self._offsets = offsets
-        return self._offsets
+        with self._file_lock:
+            if self._offsets is None:
+                offsets = self._scan_blocks()
+                self._read_back(offsets[-1])
+                self._offsets = offsets
+            return self._offsets
 
     def _read_back(self, offset: int) -> None:
         """Read the directories, which start at ``offset``, and record the offset of the snapshot."""
@@ -347,12 +350,15 @@ class ArchiveSource:
 
     def _read_block(self, height: int) -> tuple[BlockBundle, dict[str, bytes]]:
         """Read a block, and return it with its verified journal and receipt blobs by content hash."""
-        self._recent_height = height
-        if (index := self._index) is not None and self._offsets is None:
-            with self._falling_back_to_scan():
-                return self._read_entries(height, start=index.end_of_block(height - 1), end=index.end_of_block(height))
-        offsets = self._scan()
-        return self._read_entries(height, start=offsets[height - 1], end=offsets[height])
+        with self._file_lock:
+            self._recent_height = height
+            if (index := self._index) is not None and self._offsets is None:
+                with self._falling_back_to_scan():
+                    return self._read_entries(
+                        height, start=index.end_of_block(height - 1), end=index.end_of_block(height)
+                    )
+            offsets = self._scan()
+            return self._read_entries(height, start=offsets[height - 1], end=offsets[height])
 
     def _read_entries(self, height: int, *, start: int, end: int) -> tuple[BlockBundle, dict[str, bytes]]:
         entries = ArchiveEntries(self._file)
@@ -398,9 +404,10 @@ class ArchiveSource:
 
     def _snapshot_blobs(self) -> dict[str, bytes]:
         """Return the snapshot's manifest and chunks by content hash. They are as large as the state, and are cached."""
-        if self._snapshot is None:
-            self._snapshot = self._read_snapshot() if self._snapshot_offset else {}
-        return self._snapshot
+        with self._file_lock:
+            if self._snapshot is None:
+                self._snapshot = self._read_snapshot() if self._snapshot_offset else {}
+            return self._snapshot
 
     def _read_snapshot(self) -> dict[str, bytes]:
         height = self.header.snapshot_height
