@@ -6,16 +6,17 @@ import difflib
 from collections.abc import Collection, Set
 
 from agentworld.chain import MemoryChain
-from agentworld_client.description import description_of
+from agentworld.views import cached_description
+from agentworld_client.query.names import Modules, judge_kind, mark_old_builds
+from agentworld_client.query.ranges import Note, log_note
 from agentworld_core.world.actions import payload_schemas_for
 from agentworld_core.world.agent_keys import AGENT_REKEY
-from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
-from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.module_table import open_table
-from agentworld_core.world.modules.output import is_kernel_kind, kinds_of
+from agentworld_core.world.modules.output import kinds_of
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
+from agentworld_core.world.tree import Tree
 
 BUILT_IN_ACTION_KINDS = frozenset([*payload_schemas_for(MAX_PROTOCOL_VERSION), AGENT_REKEY, *GOVERNANCE_KINDS])
 
@@ -38,39 +39,23 @@ class EventKinds:
 
     def __init__(self, chain: MemoryChain):
         self._chain = chain
-        self._valid: set[str] = set()
+        self._checked: set[str] = set()
 
     def check(self, kinds: Collection[str]) -> None:
         """Report each kind or pattern that has never occurred, and that neither the kernel nor a module emits."""
         for kind in kinds:
-            if kind in self._valid:
+            if kind in self._checked:
                 continue
-            known = self._find_alternatives(kind)
-            if known is None:
-                self._valid.add(kind)
+            occurred = (kinds_of(event)[-1] for _, events, _ in self._chain.blocks for event in events)
+            misnomer = judge_kind(kind, describe_modules(self._chain.state.tree), occurred)
+            if misnomer is not None and misnomer.is_certain:
+                self._chain.reporter.report_unknown_name(misnomer.message)
                 continue
-            similar = difflib.get_close_matches(kind, known, 1)
-            hint = f"did you mean {similar[0]}?" if similar else "check the name in the emit() call of the rules"
-            self._chain.reporter.report_unknown_name(f"no module emits the event {kind}; {hint}")
+            self._checked.add(kind)
+            if misnomer is not None and not any(kind_matches(kind, name) for name in occurred):
+                log_note(Note(misnomer.message))
 
-    def _find_alternatives(self, kind: str) -> set[str] | None:
-        """Return all known event kinds if ``kind`` cannot occur in this world, or None if it may occur."""
-        if any(kind_matches(kind, name) for name in EVENT_KINDS):
-            return None
-        known = set(EVENT_KINDS)
-        if is_kernel_kind(kind) and not kind.endswith("*"):
-            return known  # no module may emit it
-        table = open_table(self._chain.state.tree)
-        descriptions = description_of(self._chain.state.tree)["modules"]
-        for manifest in table.modules if table else ():
-            module = descriptions[manifest.module_id]
-            if "rows" in module and RULE_ENTRY not in manifest.exports:
-                return None  # version 0.1.0 built it, and did not note whether its list of events is complete
-            # A module can emit anything if it computes the names of its events, or if it has no description.
-            if module.get("more_events") or not ("rows" in module or module["events"]):
-                return None
-            known.update(module["events"])
-        if any(kind_matches(kind, name) for name in known):
-            return None
-        known.update(kinds_of(event)[-1] for _, events, _ in self._chain.blocks for event in events)
-        return None if any(kind_matches(kind, name) for name in known) else known
+
+def describe_modules(tree: Tree) -> Modules:
+    """Return the descriptions of the active modules, for the functions that judge names."""
+    return mark_old_builds(cached_description(tree)["modules"], tree)

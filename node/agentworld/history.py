@@ -56,7 +56,8 @@ def read_history(
     datetime, or a text such as ``"yesterday"``. A time without a zone is in this machine's zone, which a warning names.
 
     The rows wait in a temporary file until all blocks have been read. If the source lacks some of them, the iteration
-    yields nothing, and raises an AgentWorldError that names them.
+    yields nothing, and raises an AgentWorldError that names them. A warning is logged if the range goes beyond the
+    source, or if the world does not have one of the names.
     """
     if not isinstance(cast("object", source), os.PathLike | str):
         remedy = "for an in-process world, use world.table(), or pass the file that world.export() writes"
@@ -100,7 +101,7 @@ async def _read_batches(
     async with open_source(place, **access) as source:
         if genesis_hash is not None:
             await check_trusted(source, genesis_hash)
-        reader = HistoryReader(source, progress=advance)
+        reader = HistoryReader(source, agent=wanted.agent, progress=advance)
         heights = await reader.find_heights(*bounds)
         if shows_progress:
             bar = iter(progress_bar(heights, "blocks"))

@@ -1,13 +1,21 @@
-"""The options that ``agentworld events`` and ``agentworld follow`` share."""
+"""The options of the commands that read history: filters, and heights that can be given as times."""
 
 from __future__ import annotations
 
+import re
 from typing import Annotated
 
 import typer
+from rich.text import Text
 
 from agentworld_cli.app import UnreadableOption
-from agentworld_client.query.bounds import Bound, parse_bound
+from agentworld_cli.output import errors
+from agentworld_cli.progress import progress_bar
+from agentworld_client.history_reader import HistoryReader
+from agentworld_client.query.bounds import AMBIGUOUS, Bound, Moment, parse_bound
+from agentworld_client.query.ranges import Note, check_order
+from agentworld_client.short_ids import clean_id, is_id_prefix, parse_height
+from agentworld_client.source import WorldSource
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import InvalidField
 
@@ -27,14 +35,40 @@ RowFilter = Annotated[
 ]
 
 
-def parse_range(start: str | None, to: str | None) -> tuple[Bound | None, Bound | None]:
-    """Parse ``--from`` and ``--to``. Raises InvalidField."""
-    now_ms = unix_ms()
+def parse_moment(text: str | None, field: str, *, is_end: bool = True) -> Bound | None:
+    """Parse a height or a time. Raises InvalidField."""
+    if text is not None and re.fullmatch(r"\s*\+[0-9]+\s*", text):  # these options were plain integers
+        return int(text)
     try:
-        first = parse_bound(start, field="--from", now_ms=now_ms)
-        last = parse_bound(to, field="--to", now_ms=now_ms, is_end=True)
+        return parse_bound(text, field=field, now_ms=unix_ms(), is_end=is_end)
     except InvalidField as error:
         raise UnreadableOption(error.message, field=error.field, value=error.value, remedy=error.remedy) from None
-    if isinstance(first, int) and isinstance(last, int) and last < first:
-        raise InvalidField("must be HEAD, a time, or a height that is not before --from", field="--to", value=to)
-    return first, last
+
+
+def is_time(text: str) -> bool:
+    """Return whether an argument that can also be a height or an ID is meant as a time, even an ambiguous one."""
+    if parse_height(text) is not None or is_id_prefix(clean_id(text)):
+        return False
+    try:
+        return isinstance(parse_bound(text, field="", now_ms=unix_ms()), Moment)
+    except InvalidField as error:
+        return error.reason == AMBIGUOUS
+
+
+def parse_range(start: str | None, to: str | None) -> tuple[Bound | None, Bound | None]:
+    """Parse ``--from`` and ``--to``. Raises InvalidField."""
+    bounds = parse_moment(start, "--from", is_end=False), parse_moment(to, "--to")
+    check_order(*bounds, BOUND_NAMES)
+    return bounds
+
+
+async def find_height(source: WorldSource, moment: Moment, field: str, *, is_start: bool = False) -> int:
+    """Return the height of the state at a time. See ``RangeFinder.find_height``."""
+    with progress_bar("waiting for the gateway's blocks") as advance:
+        reader = HistoryReader(source, progress=advance, bound_names=(field, field), tell=print_note)
+        return await reader.find_height(moment, is_start=is_start)
+
+
+def print_note(note: Note) -> None:
+    """Print a note of the reader on standard error."""
+    errors.print(Text.assemble(("warning", "yellow"), f" {note.text}") if note.is_warning else Text(note.text, "dim"))

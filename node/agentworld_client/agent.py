@@ -38,7 +38,7 @@ from agentworld_client.player import (
 )
 from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
 from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
-from agentworld_client.query.extent import find_end
+from agentworld_client.query.reader import EventReader
 from agentworld_client.submit import Agent
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.util.numpy_values import to_builtin
@@ -201,8 +201,9 @@ class ConnectedAgent:
         """Yield the world's events in order from height ``start`` (default: the next block).
 
         ``kind`` selects one or several event names, each of which may end with ``*``. ``agent`` selects the events that
-        this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block. The
-        stream resumes automatically after a node restart.
+        this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block, and
+        logs a warning if the gateway may lack blocks or the world lacks a name. The stream resumes automatically after
+        a node restart.
 
         With the role Player, the agent must be registered, and gets only the events that it may see.
         """
@@ -214,14 +215,19 @@ class ConnectedAgent:
         else:
             # An empty collection must match no event, whereas an empty filter would match all.
             kinds = tuple(kind) or ("",)
+        wanted, reader = EventFilter(kinds, agent), EventReader(self.client)
         if self.client.is_player:
-            async for event in self._visible_events(start, EventFilter(kinds, agent), follow=follow):
-                yield event
-            return
-        to = None if follow else (await find_end(self.client)).height
-        async for block in self.client.events(start, to=to, wanted=EventFilter(kinds, agent)):
-            for event in map(Event.from_json, block["events"]):
-                yield event
+            events = self._visible_events(start, wanted, follow=follow)
+        else:
+            to = None if follow else await reader.find_latest_height()
+            blocks = self.client.events(start, to=to, wanted=wanted)
+            events = (Event.from_json(event) async for block in blocks for event in block["events"])
+        names = set[str]()
+        async for event in events:
+            if not follow:
+                names.add(event.name)
+            yield event
+        await reader.explain_unmatched(wanted, names)
 
     async def _visible_events(self, start: int | None, wanted: EventFilter, *, follow: bool) -> AsyncIterator[Event]:
         """Yield the matching events that the rules show to this agent, by polling the player API."""

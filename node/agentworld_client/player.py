@@ -160,11 +160,16 @@ async def open_agent(
     return agent
 
 
-async def open_agent_of_token(client: GatewayClient, denial: GatewayError, *, key: Path | None) -> Agent:
-    """Return the token's agent, if a player token was denied a read of the whole world. Otherwise raise ``denial``."""
-    if denial.reason == PLAYER_ROLE and agent_of_token(world := await identify_world(client)):
+async def open_agent_of_token(
+    client: GatewayClient, denial: GatewayError, *, key: Path | None, default: str | None = None
+) -> Agent:
+    """Return the token's agent, if a player token was denied a read of the whole world. Otherwise raise ``denial``.
+
+    ``default`` is the agent for a token that all players share.
+    """
+    if denial.reason == PLAYER_ROLE and (agent_id := agent_of_token(world := await identify_world(client)) or default):
         ring = None if key is None else open_key_ring(key)
-        return await open_agent(client, agent_of_token(world), world=world, ring=ring)
+        return await open_agent(client, agent_id, world=world, ring=ring)
     raise denial
 
 

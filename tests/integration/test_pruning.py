@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,10 @@ import pytest
 import yaml
 
 from agentworld.history import read_history
+from agentworld_cli.sources import open_source
 from agentworld_client.bucket.layout import PAGE_ROWS
 from agentworld_supervisor.ports import free_port
+from tests.history_questions import ask_random_questions, read_everything
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, verify, world
 from tests.unit.node.running import get
@@ -123,3 +126,12 @@ async def check_events(local: LocalWorld, folder: Path, port: int, monkeypatch: 
         assert f"only has the blocks from height {PAGE_ROWS + 1}" in pruned.stderr
     recent = await read(url, start=PAGE_ROWS + 3, to=PAGE_ROWS + 8)
     assert (await read(data_dir, start=recent[0]["time_utc"], to=PAGE_ROWS + 8))[-len(recent) :] == recent
+
+    places = {url: 0, bucket: 0, str(data_dir): PAGE_ROWS + 1}
+    async with AsyncExitStack() as stack:
+        sources = {await stack.enter_async_context(open_source(place)): first for place, first in places.items()}
+        history = await read_everything(next(iter(sources)))
+        present = {source: range(first, (await source.tip()).height + 1) for source, first in sources.items()}
+        names = {"kinds": ["agent.moved", "agent.*"], "agent": [actor.actor_id for actor in agents(3)], "row": []}
+        outcomes = await ask_random_questions(0, history, present, names, count=12)
+    assert outcomes.keys() >= {"complete", "misnamed", "refused"}

@@ -131,6 +131,8 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
         async with connect(links["player"], agent="ada") as ada:  # finds the key that `submit` has stored
             await ada.act("agent.move", to=[3, 4])
             assert (ada.client.is_player, (await ada.view())["position"]) == (True, [3, 4])
+        moved = await run_cli("events", "agent.moved", "--agent", "ada", "-g", links["player"])
+        assert "[3, 4]" in moved.stdout, moved.stderr
         if shutil.which("node"):
             assert await run(ACT_OVER_A_SOCKET.replace("LINK", links["player"])) == [True]
         other = f"{play.rpartition('.')[0]}.{base64.urlsafe_b64encode(bytes(32)).decode()[:43]}"

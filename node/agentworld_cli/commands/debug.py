@@ -21,10 +21,11 @@ from agentworld.debugging.saving import save_rules
 from agentworld.debugging.summary import RangeSummary
 from agentworld_cli.app import DIFFERENT, INTERRUPTED, NOTHING_CHECKED, Answer, app, command
 from agentworld_cli.debug.report import describe_file, print_difference, print_migration, print_rerun
-from agentworld_cli.debug.target import FIELD, check_target, resolve_target
+from agentworld_cli.debug.target import FIELD, check_target, replace_time, resolve_target
 from agentworld_cli.debug.terminal import lend_terminal
 from agentworld_cli.dev.target import DEV_WORLDS_DIR
 from agentworld_cli.formats import Output, print_line
+from agentworld_cli.history_options import BOUND_NAMES, find_height, parse_moment
 from agentworld_cli.local_worlds import (
     default_base_dir,
     project_world,
@@ -40,8 +41,10 @@ from agentworld_client.audit.history import state_at
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
+from agentworld_client.query.bounds import Bound, Moment
+from agentworld_client.query.ranges import check_order
 from agentworld_client.short_ids import parse_height
-from agentworld_client.source import WorldSource, is_missing
+from agentworld_client.source import WorldSource, is_missing, read_latest_height
 from agentworld_core.access import PLAYER_ROLE
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.messages import Genesis
@@ -63,7 +66,7 @@ async def debug(
         str | None,
         typer.Argument(
             metavar=FIELD,
-            help="An action's ID, or the height of a beat. The first 8 digits of an ID are enough."
+            help="An action's ID, or the height or time of a beat. The first 8 digits of an ID are enough."
             " Omit this argument with --from or --to.",
         ),
     ] = None,
@@ -76,9 +79,12 @@ async def debug(
     ] = None,
     *,
     post_mortem: Annotated[bool, typer.Option("--pdb", help="Start pdb where a rule raises an exception.")] = False,
-    start: Annotated[int | None, typer.Option("--from", min=1, help="First height of a range. Default: 1.")] = None,
+    start: Annotated[
+        str | None, typer.Option("--from", metavar="HEIGHT|TIME", help="First height or time of a range. Default: 1.")
+    ] = None,
     up_to: Annotated[
-        int | None, typer.Option("--to", min=1, help="Last height of a range. Default: the latest.")
+        str | None,
+        typer.Option("--to", metavar="HEIGHT|TIME", help="Last height or time of a range. Default: the latest."),
     ] = None,
     rules_dir: Annotated[
         Path | None,
@@ -120,13 +126,14 @@ async def debug(
         agentworld debug 120 --save-rules old
     """
     files, call_name = files or [], None
+    bounds = parse_moment(start, "--from", is_end=False), parse_moment(up_to, "--to")
     if rules_dir is not None:
         if files or settings or post_mortem or start or up_to:
             context.fail("--save-rules runs nothing. Give only an action's ID or a height.")
         call_name = target and check_target(target)
     elif start is not None or up_to is not None:
         files = [Path(target), *files] if target else files
-        _check_range(context, files, first=start or 1, last=up_to, post_mortem=post_mortem)
+        _check_range(context, files, bounds, post_mortem=post_mortem)
     elif target is None:
         context.fail("Give an action's ID, the height of a beat, or a range such as --from 1.")
     else:
@@ -134,14 +141,16 @@ async def debug(
     location, dev_files = (source, []) if source else _choose_world(context, gateway)
     async with open_source(location, genesis_hash=genesis_hash) as world:
         genesis = await _read_genesis(world, genesis_hash)
-        latest = await _wait_for_blocks(world, call_name, up_to=up_to)
+        call_name = call_name and await replace_time(world, call_name)
+        first, last = await _find_range(world, *bounds)
+        latest = await _wait_for_blocks(world, call_name, up_to=last)
         if rules_dir is not None:
             return await _save_rules(world, genesis, target=call_name, latest=latest, directory=rules_dir)
         if call_name is None:
             if dev_files and not files:
                 files = _select_active(dev_files, await state_at(world, genesis, latest))
             rules = _load_rules(files, settings, is_required=True, rebuilds=True)
-            return await _check_history(world, genesis, rules=rules, first=start or 1, last=up_to or latest)
+            return await _check_history(world, genesis, rules=rules, first=first, last=last or latest)
         rules = _load_rules(files, settings) if files else LocalRules()  # Report a wrong file before the long part.
         call, height = await resolve_target(world, call_name)
         with progress_bar("rebuilding the state") as advance, _explain_missing_history():
@@ -152,6 +161,18 @@ async def debug(
     with _observe_in_terminal(output, post_mortem=post_mortem) as observer:
         run = rerun_target(step, rules, target=call, observer=observer)
     return Answer(run.as_dict(), lambda: _print_with_hints(run, post_mortem=post_mortem))
+
+
+async def _find_range(world: WorldSource, start: Bound | None, to: Bound | None) -> tuple[int, int | None]:
+    """Return the first and the last height of a range. None stands for the latest height."""
+    if not isinstance(start, Moment) and not isinstance(to, Moment):
+        return start or 1, to
+    first = await find_height(world, start, "--from", is_start=True) + 1 if isinstance(start, Moment) else start or 1
+    last = await find_height(world, to, "--to") if isinstance(to, Moment) else to
+    if first > (await read_latest_height(world) if last is None else last):
+        remedy = "choose a longer range; `agentworld follow --from TIME --no-follow` lists the blocks with their times"
+        raise NotFound("the world has no block in this range", field="--from", remedy=remedy)
+    return first, last
 
 
 async def _wait_for_blocks(world: WorldSource, call_name: str | None, *, up_to: int | None) -> int:
@@ -208,11 +229,17 @@ def _load_rules(
     return LocalRules(files, parameters, rebuilds=rebuilds)
 
 
-def _check_range(context: typer.Context, files: list[Path], *, first: int, last: int | None, post_mortem: bool) -> None:
+def _check_range(
+    context: typer.Context, files: list[Path], bounds: tuple[Bound | None, Bound | None], *, post_mortem: bool
+) -> None:
+    first, last = bounds
     if post_mortem:
         context.fail("--pdb needs one action or beat. Omit --from and --to.")
-    if last is not None and last < first:
+    if 0 in bounds:
+        context.fail("The first block has the height 1.")
+    if isinstance(first, int) and isinstance(last, int) and last < first:
         context.fail("--to must not be less than --from.")
+    check_order(first, last, BOUND_NAMES)
     if files and not files[0].suffix and not files[0].exists():
         context.fail("With --from or --to, give only files, and no action or height.")
 

@@ -8,7 +8,7 @@ import typer
 from rich.text import Text
 
 from agentworld_cli.app import Answer, app, command
-from agentworld_cli.debug.target import resolve_target
+from agentworld_cli.debug.target import replace_time, resolve_target
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_cli.output import console, value_text
 from agentworld_cli.progress import catch_up, progress_bar
@@ -36,10 +36,11 @@ async def diff(
     first: Annotated[
         str,
         typer.Argument(
-            metavar="HEIGHT", help="The height to compare from, or the ID of an action or a block. 0 is the genesis."
+            metavar="HEIGHT",
+            help="The height or time to compare from, or the ID of an action or a block. 0 is the genesis.",
         ),
     ],
-    last: Annotated[str, typer.Argument(metavar="HEIGHT", help="The height or ID to compare to, or HEAD.")],
+    last: Annotated[str, typer.Argument(metavar="HEIGHT", help="The height, time or ID to compare to, or HEAD.")],
     *,
     everything: Annotated[
         bool,
@@ -56,13 +57,18 @@ async def diff(
     The source is not trusted: both states are rebuilt from the journals, and their hashes, certificates and state roots
     are verified. If the verification fails, the command names the first invalid height and exits with code 4.
 
+    Times are as for `agentworld events`. A day stands for its beginning in the first place, and for its end in the
+    second.
+
     Examples:
         agentworld diff 0 100
+        agentworld diff yesterday yesterday
         agentworld diff 10 20 --source world.tar
     """
     async with open_source(source or gateway, genesis_hash=genesis_hash) as world_source:
         genesis = await check_trusted(world_source, genesis_hash)
-        start, end = [await _find_height(world_source, text) for text in (first, last)]
+        start = await _find_height(world_source, first, is_start=True)
+        end = await _find_height(world_source, last, is_start=False)
         with progress_bar("replaying journals") as advance:
             changes = await changes_between(world_source, genesis, start, end, progress=advance)
 
@@ -79,14 +85,15 @@ async def diff(
     return Answer(changes.as_dict(), print_text)
 
 
-async def _find_height(source: WorldSource, text: str) -> int:
+async def _find_height(source: WorldSource, text: str, *, is_start: bool) -> int:
+    text = await replace_time(source, text, field="HEIGHT", is_start=is_start)
     if text.upper() == "HEAD":
         await catch_up(source, None)
         return 0 if (tip := await source.tip()) is None else tip.height
     if (height := parse_height(text)) is not None:
         await catch_up(source, height)
     elif not is_id_prefix(clean_id(text)):
-        raise typer.BadParameter(f"{text!r} is not a height, an ID or HEAD", param_hint="HEIGHT")
+        raise typer.BadParameter(f"{text!r} is not a height, a time, an ID or HEAD", param_hint="HEIGHT")
     return (await resolve_target(source, text))[1]
 
 

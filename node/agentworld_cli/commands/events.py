@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from agentworld_cli.app import app, command
-from agentworld_cli.history_options import BOUND_NAMES, AgentFilter, RowFilter, TableFilter, parse_range
+from agentworld_cli.history_options import BOUND_NAMES, AgentFilter, RowFilter, TableFilter, parse_range, print_note
 from agentworld_cli.history_output import TableFormat, print_table
 from agentworld_cli.options import (
     DEFAULT_GATEWAY,
@@ -20,7 +20,6 @@ from agentworld_cli.options import (
     Region,
     SourceOption,
 )
-from agentworld_cli.output import errors
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_client.audit.inspector import check_trusted
@@ -72,12 +71,14 @@ async def events(
     as UTC, +01:00 or Europe/Berlin, it is in this machine's zone, which the command reports. --to includes a whole day.
 
     The table is printed only when it is complete. If the source lacks some of the blocks, the command names them and
-    fails. It does not check signatures; `agentworld verify` does that.
+    fails. It warns if the range goes beyond the source, or if the world does not have one of the names. It does not
+    check signatures; `agentworld verify` does that.
 
     In CSV, control characters are escaped, and text that a spreadsheet would evaluate as a formula is prefixed with an
     apostrophe. JSON output contains all text unchanged.
 
-    With a player token, the table has the events that the agent may see, without their times.
+    With a player token, the table has the events that the agent may see, without their times. If all players
+    share the token, name your agent with --agent.
 
     Examples:
         agentworld events > events.csv
@@ -99,16 +100,15 @@ async def events(
             if genesis_hash is not None:
                 await check_trusted(world_source, genesis_hash)
             with progress_bar("reading blocks") as advance:
-                reader = HistoryReader(world_source, key=key, progress=advance, bound_names=BOUND_NAMES)
+                reader = HistoryReader(
+                    world_source,
+                    key=key,
+                    agent=wanted.agent,
+                    progress=advance,
+                    bound_names=BOUND_NAMES,
+                    tell=print_note,
+                )
                 heights = await reader.find_heights(*bounds)
                 async for records in reader.read_records(wanted, heights):
                     pending.add(records)
-        reaches_end = heights.stop > reader.latest_height
-        if not pending.batch_count:
-            end = f"; the latest height is {reader.latest_height}" if reaches_end else ""
-            errors.print(f"[dim]no matching events in these blocks{end}[/]")
-        elif reaches_end and not isinstance(world_source, GatewayClient):
-            errors.print(f"[dim]this copy of the world ends at height {reader.latest_height}[/]")
-        elif isinstance(bounds[1], int) and bounds[1] > reader.latest_height:
-            errors.print(f"[dim]the latest height is {reader.latest_height}, so the table ends there[/]")
         print_table(pending, output)

@@ -11,15 +11,14 @@ from rich.text import Text
 from agentworld_cli.app import app, command
 from agentworld_cli.dev.event_lines import styled_event
 from agentworld_cli.formats import Output, print_json
-from agentworld_cli.history_options import BOUND_NAMES, AgentFilter, RowFilter, TableFilter, parse_range
+from agentworld_cli.history_options import BOUND_NAMES, AgentFilter, RowFilter, TableFilter, parse_range, print_note
 from agentworld_cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption, PlayerKey, SourceOption
-from agentworld_cli.output import console, errors
+from agentworld_cli.output import console
 from agentworld_cli.sources import open_source
 from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import actors_of
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.history_reader import HistoryReader
-from agentworld_client.query.bounds import Moment
 from agentworld_client.query.selection import build_filter
 from agentworld_client.util.clock import format_utc
 
@@ -70,26 +69,11 @@ async def follow(
     """
     first_bound, last_bound = parse_range(start, to)
     wanted = build_filter(kinds or (), agent=agent, table=table, row=row, prefix="--")
+    is_to_head = to is not None and last_bound is None
     async with open_source(source) if source else GatewayClient(",".join(gateways)) as world_source:
-        is_gateway = isinstance(world_source, GatewayClient)
-        # Only a height, or no end at all, can lie in the future.
-        is_live = is_gateway and not no_follow and (to is None or isinstance(last_bound, int))
-        reader = HistoryReader(world_source, key=key, bound_names=BOUND_NAMES)
-        heights = await reader.find_heights(first_bound, last_bound, is_live=is_live)
-        latest = reader.latest_height
-        starts_at_head = is_gateway and first_bound is None and not isinstance(last_bound, Moment)
-        first = max(latest if starts_at_head else heights.start, 1)
-        last: int | None = heights.stop - 1
-        if is_live:
-            last = last_bound if isinstance(last_bound, int) else None
-        if first > latest:
-            notice = "no block has been committed yet" if latest == 0 else f"the latest height is {latest}"
-            waiting = f"; waiting for block {first}" if is_live else ""
-            errors.print(f"[dim]{notice}{waiting}[/]")
-        elif starts_at_head and last is not None and 0 < last < first:
-            errors.print(f"[dim]the command starts at the latest height, {latest}; add --from for earlier blocks[/]")
+        reader = HistoryReader(world_source, key=key, agent=wanted.agent, bound_names=BOUND_NAMES, tell=print_note)
         printed = 0
-        async for block in reader.read_blocks(wanted, first, last):
+        async for block in reader.follow(wanted, first_bound, last_bound, waits=not no_follow and not is_to_head):
             if output is Output.json:
                 print_json(block)
             else:

@@ -11,6 +11,7 @@ import typer
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.genesis_options import FuelLimit, Seed, genesis_fields
+from agentworld_cli.history_options import find_height, parse_moment
 from agentworld_cli.local.world_choice import minimal_manifests
 from agentworld_cli.local_worlds import default_base_dir, world_arguments
 from agentworld_cli.options import (
@@ -30,6 +31,7 @@ from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.query.bounds import Moment
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
@@ -55,9 +57,13 @@ from agentworld_supervisor.world_dir import EDITABLE_MANIFESTS
 async def fork(
     *,
     name: Annotated[str, typer.Option("--as", metavar="NAME", help="The name of the new world.")],
-    height: Annotated[
-        int | None,
-        typer.Option("--height", min=0, help="Fork from the state after this block. Default: the latest."),
+    moment: Annotated[
+        str | None,
+        typer.Option(
+            "--height",
+            metavar="HEIGHT|TIME",
+            help="Fork from the state after this block, or at a time as for `agentworld events`. Default: the latest.",
+        ),
     ] = None,
     module: Annotated[
         list[Path] | None,
@@ -102,6 +108,8 @@ async def fork(
         agentworld fork --as high-tax --module town.py --set TAX=20
     """
     check_id(name, field="--as")
+    bound = parse_moment(moment, "--height")
+    height = bound if isinstance(bound, int) else None
     options = genesis_fields(seed, fuel_limit)
     parameters = parse_parameters(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
@@ -118,6 +126,8 @@ async def fork(
             if genesis.world_id == name:
                 message = "is the name of the original world, so actions signed for one world would be valid in both"
                 raise InvalidField(message, field="--as", value=name, remedy="choose a different name")
+            if isinstance(bound, Moment):
+                height = await find_height(world_source, bound, "--height")
             warning = await catch_up(world_source, height)
             with progress_bar("reading the journals") as advance:
                 chain = await chain_at(world_source, genesis, height, progress=advance)

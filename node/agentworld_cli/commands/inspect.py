@@ -13,6 +13,7 @@ from rich.markup import escape
 
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.formats import print_line
+from agentworld_cli.history_options import find_height, is_time, parse_moment, print_note
 from agentworld_cli.json_values import HEX, render
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, PlayerKey, SourceOption
 from agentworld_cli.output import console, print_pairs, print_rows, value_text
@@ -25,7 +26,9 @@ from agentworld_client.audit.inspector import Inspector
 from agentworld_client.errors import GatewayError
 from agentworld_client.events import Event, module_state
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.history_reader import HistoryReader
 from agentworld_client.player import PlayerWorld, identify_world
+from agentworld_client.query.bounds import Moment
 from agentworld_client.short_ids import parse_height, parse_id
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotFound
@@ -46,18 +49,27 @@ _BLOCK_FIELDS = (
 _ACTION_FIELDS = ("actor_id", "action_kind", "nonce", "timestamp_ms")
 
 Height = Annotated[
-    int | None, typer.Option("--height", min=0, help="Read the state after this height. Default: the latest.")
+    str | None,
+    typer.Option(
+        "--height",
+        metavar="HEIGHT|TIME",
+        help="Read the state after this height, or at a time as for `agentworld events`. Default: the latest.",
+    ),
 ]
 
 
 @command(inspect_app)
 async def block(
-    block_id: Annotated[str, typer.Argument(metavar="ID", help="A height, or 8 or more digits of a block's hash.")],
+    block_id: Annotated[
+        str, typer.Argument(metavar="ID", help="A height, a time, or 8 or more digits of a block's hash.")
+    ],
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show a block with its actions and certificate."""
+    """Show a block with its actions and certificate. For a time, show the latest block of that time."""
+    if is_time(block_id):
+        block_id = str(await _find_height(source or gateway, genesis_hash, block_id, field="ID"))
     async with _open_inspector(source or gateway, genesis_hash, parse_height(block_id) or 0) as inspector:
         document = await inspector.block(block_id)
 
@@ -80,7 +92,7 @@ async def block(
 async def state(
     key: Annotated[str, typer.Argument(metavar="ID", help="A module ID, or a state key such as meta or mail/ada/….")],
     genesis_hash: GenesisHash = None,
-    height: Height = None,
+    moment: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -90,6 +102,7 @@ async def state(
         agentworld inspect state lake
         agentworld inspect state row/town/people/ada
     """
+    height = await _find_height(source or gateway, genesis_hash, moment)
     try:
         return await _state_value_answer(source or gateway, genesis_hash, key, height)
     except NotFound as error:
@@ -114,7 +127,7 @@ async def rows(
     after: Annotated[str, typer.Option("--after", help="List only the rows after this key.")] = "",
     limit: Annotated[int, typer.Option("--limit", min=1, max=10_000, help="Maximum number of rows to list.")] = 50,
     genesis_hash: GenesisHash = None,
-    height: Height = None,
+    moment: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -129,9 +142,13 @@ async def rows(
     """
     if module:
         check_id(module, field="module")
+    height = await _find_height(source or gateway, genesis_hash, moment)
     async with _open_inspector(source or gateway, genesis_hash, height) as inspector:
         sizes = await inspector.entries(f"rows/{module}/{table}" if module else "rows/", most=None, height=height)
         counts = {tuple(key.split("/", 2)[1:]): value["count"] for key, value in sizes["entries"].items()}
+        if module and not (counts.get((module, table)) if table else counts):
+            async with open_source(source or gateway, genesis_hash=genesis_hash) as world:
+                await HistoryReader(world, tell=print_note).explain_empty_table(module, table)
         if not table:
             tables = [
                 {"module": module_id, "table": name, "rows": count} for (module_id, name), count in counts.items()
@@ -167,12 +184,13 @@ async def rows(
 async def object_(
     object_id: Annotated[str, typer.Argument(metavar="ID", help="The object's ID.")],
     genesis_hash: GenesisHash = None,
-    height: Height = None,
+    moment: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show an object: its owner, version and data."""
     key = f"object/{check_id(object_id, field='id')}"
+    height = await _find_height(source or gateway, genesis_hash, moment)
     with _label_not_found(f"object {object_id}"):
         return await _state_value_answer(source or gateway, genesis_hash, key, height)
 
@@ -181,7 +199,7 @@ async def object_(
 async def agent(
     agent_id: Annotated[str, typer.Argument(metavar="ID", help="The agent's ID.")],
     genesis_hash: GenesisHash = None,
-    height: Height = None,
+    moment: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -191,6 +209,7 @@ async def agent(
         agentworld inspect agent ada --height 100
     """
     check_id(agent_id, field="id")
+    height = await _find_height(source or gateway, genesis_hash, moment)
     with _label_not_found(f"agent {agent_id}"):
         async with _open_inspector(source or gateway, genesis_hash, height) as inspector:
             document = await _read_agent(inspector, agent_id, height)
@@ -219,12 +238,16 @@ async def view(
         str, typer.Argument(metavar="ID", help="The agent's ID. Default: the agent of your player token.")
     ] = "",
     key: PlayerKey = None,
-    events_from: Annotated[
-        int | None,
-        typer.Option("--from", min=1, help="Also list the events that the agent could see from this height on."),
+    start: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="HEIGHT|TIME",
+            help="Also list the events that the agent could see from this height or time on.",
+        ),
     ] = None,
     genesis_hash: GenesisHash = None,
-    height: Height = None,
+    moment: Height = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
@@ -243,6 +266,8 @@ async def view(
         async with GatewayClient(gateway) as client:
             agent_id = require_agent_of_token(await identify_world(client), field="ID")
     check_id(agent_id, field="id")
+    height = await _find_height(source or gateway, genesis_hash, moment)
+    events_from = await _find_height(source or gateway, genesis_hash, start, is_start=True)
     is_current = source is None and (height, events_from, genesis_hash) == (None, None, None)
     document = await _fetch_own_view(gateway, agent_id, key) if is_current else {}
     if not document:
@@ -336,6 +361,19 @@ async def segment(
         print_rows(["Event", "Kind", "Caused by", "Payload"], rows)
 
     return _answer_with_proof(document, print_text)
+
+
+async def _find_height(
+    location: str, genesis_hash: str | None, text: str | None, *, field: str = "--height", is_start: bool = False
+) -> int | None:
+    """Return the height of the state at a height or a time, or the first height of a range that starts there."""
+    field = "--from" if is_start else field
+    bound = parse_moment(text, field, is_end=not is_start)
+    if not isinstance(bound, Moment):
+        return max(bound, 1) if is_start and bound is not None else bound
+    async with open_source(location, genesis_hash=genesis_hash) as source:
+        height = await find_height(source, bound, field, is_start=is_start)
+    return height + 1 if is_start else height
 
 
 @asynccontextmanager

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from agentworld_cli.history_options import find_height, is_time, parse_moment
 from agentworld_cli.progress import progress_bar
 from agentworld_client.audit.id_search import ACTION, BLOCK, find_id, parse_height_or_id
+from agentworld_client.query.bounds import Moment
 from agentworld_client.short_ids import MIN_DIGITS, clean_id, is_id_prefix, parse_height
 from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
@@ -12,14 +14,21 @@ FIELD = "ACTION_ID|HEIGHT"
 
 
 def check_target(text: str) -> str:
-    """Return a pasted text if it is a height or an ID. Otherwise raise InvalidField."""
-    if parse_height(text) is None and not is_id_prefix(clean_id(text)):
+    """Return a pasted text if it is a height, a time or an ID. Otherwise raise InvalidField."""
+    if parse_height(text) is None and not is_id_prefix(clean_id(text)) and not is_time(text):
         raise InvalidField(
-            f"must be a height, or {MIN_DIGITS} to 64 hex digits of an action's ID",
+            f"must be a height, a time, or {MIN_DIGITS} to 64 hex digits of an action's ID",
             field=FIELD,
             value=text,
             remedy="`agentworld events action.rejected` lists IDs. To try a file against all blocks, add --from 1",
         )
+    return text
+
+
+async def replace_time(source: WorldSource, text: str, *, field: str = FIELD, is_start: bool = False) -> str:
+    """Return the height at a time as text, and any other text unchanged."""
+    if is_time(text) and isinstance(moment := parse_moment(text, field, is_end=not is_start), Moment):
+        return str(await find_height(source, moment, field, is_start=is_start))
     return text
 
 

@@ -15,6 +15,8 @@ from agentworld_client.util.clock import format_iso
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 
+AMBIGUOUS = "ambiguous"
+"""The reason of the error for a text that can mean several times."""
 _EXAMPLES = "give a height, or a time such as '2027-01-31 14:30', '2027-01-31T14:30Z', yesterday or '2 hours ago'"
 _MAX_HEIGHT = 2**63 - 1
 # No world is older than 2026, or has this many blocks. These numbers were pasted from a clock.
@@ -75,7 +77,7 @@ def parse_bound(value: object, *, field: str, now_ms: int, is_end: bool = False)
             return Moment(max(0, now_ms - round(1000 * seconds)))
         return _parse_calendar_time(text, field=field, now_ms=now_ms, is_end=is_end)
     except _Ambiguous as error:
-        raise InvalidField(error.args[0], field=field, value=value, remedy=error.args[1]) from None
+        raise InvalidField(error.args[0], field=field, value=value, remedy=error.args[1], reason=AMBIGUOUS) from None
     except (ValueError, OverflowError):
         raise InvalidField("is neither a height nor a time", field=field, value=value, remedy=_EXAMPLES) from None
 

@@ -44,6 +44,14 @@ class Gateway(WorldSource, Protocol):
         """Return the facts that every player may read."""
         ...
 
+    async def description(self) -> dict[str, Any]:
+        """Return the description of the world's actions and modules."""
+        ...
+
+    async def state_entries(self, prefix: str, *, most: int | None) -> list[dict[str, Any]]:
+        """Return the first entries of the latest state whose keys have a prefix."""
+        ...
+
     async def _list_events(self, wanted: EventFilter, start: int, last: int) -> tuple[list[dict[str, Any]], int]: ...
 
 

@@ -2,32 +2,35 @@
 
 A question has two steps. ``find_heights`` turns its bounds into heights, and makes sure that the source is not missing
 later blocks. ``read_records`` then reads those heights, and raises an error at the first block that the source lacks.
-An answer that ends without an error is therefore complete.
+An answer that ends without an error therefore has everything that the source knows. Both steps tell the caller if the
+answer is shorter than the question suggests, because of its range or because the world lacks one of its names.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from typing import Any, cast
 
-from agentworld_client.event_records import Record
+from agentworld_client.event_records import Record, build_table
 from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import EventFilter, records_of
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.json_format import payload_document
-from agentworld_client.query.bounds import Bound, Moment
-from agentworld_client.query.extent import SILENCE_SECONDS, Gateway, Progress, find_end, ignore_progress
+from agentworld_client.query.extent import SILENCE_SECONDS, Gateway
+from agentworld_client.query.ranges import Note, RangeFinder
+from agentworld_client.query.unmatched import (
+    GatewayState,
+    LatestState,
+    explain_agent_and_row,
+    explain_kinds,
+    explain_table,
+)
 from agentworld_client.source import WorldSource, is_missing
-from agentworld_client.util.clock import format_iso
-from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
+from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.world.events import ACTION_REJECTED
+from agentworld_core.world.modules.parsing import kind_matches
 
-log = logging.getLogger(__name__)
-
-INCOMPLETE = "incomplete_history"
-"""The reason of the error for a source that may lack the end of the requested range."""
 _ASSUMED_BLOCK_BYTES = 1024 * 1024
 """This limits the number of blocks that are fetched at once."""
 _RETRY_SECONDS = 0.25
@@ -36,95 +39,59 @@ Page = tuple[list[dict[str, Any]], int]
 """The documents of the matching blocks, and the height at which the next page starts."""
 
 
-class EventReader:
-    """Reads the events of a gateway. ``bound_names`` are the names of the range's two bounds in messages."""
-
-    def __init__(
-        self,
-        source: WorldSource,
-        *,
-        progress: Progress = ignore_progress,
-        bound_names: tuple[str, str] = ("start", "to"),
-    ):
-        self._source, self._progress = source, progress
-        self._start_name, self._to_name = bound_names
-        self.latest_height = 0
-        """The source's latest height when ``find_heights`` last asked for it."""
-
-    async def find_heights(self, start: Bound | None, to: Bound | None, *, is_live: bool = False) -> range:
-        """Return the existing heights from ``start`` to ``to``. Height 0, the genesis, is the default start.
-
-        Raises NotAvailable if the source may lack later blocks of the range, unless the caller is going to wait for
-        new blocks (``is_live``).
-        """
-        enough = to if isinstance(to, int) else None
-        if is_live and not isinstance(start, Moment) and not isinstance(to, Moment):
-            enough = 0
-        end = await find_end(self._source, enough=enough, progress=self._progress)
-        await self._check_bounds(start, to)
-        self.latest_height = latest = end.height
-        if isinstance(to, Moment):
-            last = await self._find_first_after(to.time_ms) - 1
-            is_closed = last < latest
-        else:
-            last = latest if to is None else min(to, latest)
-            is_closed = last == to
-        doubt = end.doubt
-        if isinstance(to, int) and not isinstance(self._source, Gateway):
-            doubt = "this copy of the world ends there"
-        if doubt and not is_closed and not is_live:
-            remedy = f"to read only the blocks that it has, set {self._to_name} to {latest}"
-            raise NotAvailable(
-                f"the blocks after height {latest} may be missing, because {doubt}", remedy=remedy, reason=INCOMPLETE
-            )
-        first = await self._find_first_after(start.time_ms - 1) if isinstance(start, Moment) else start or 0
-        return range(first, last + 1)
-
-    async def _check_bounds(self, start: Bound | None, to: Bound | None) -> None:
-        for bound in (start, to):
-            if isinstance(bound, Moment) and bound.note:
-                log.warning("%s", bound.note)
-        if isinstance(start, Moment) and isinstance(to, Moment) and to.time_ms < start.time_ms:
-            message = f"must not be before {self._start_name}, which is {format_iso(start.time_ms)}"
-            raise InvalidField(message, field=self._to_name, value=format_iso(to.time_ms))
-
-    async def _find_first_after(self, time_ms: int) -> int:
-        """Return the first height whose time is after ``time_ms``, or the height after the latest block.
-
-        Block times never decrease. Only old blocks can be pruned, so a missing block counts as an earlier one.
-        """
-        if (await self._source.genesis()).created_at_ms > time_ms:
-            return 0
-        low, high, missing = 0, self.latest_height + 1, None
-        while high - low > 1:
-            middle = (low + high) // 2
-            try:
-                is_after = (await self._source.block(middle)).block.timestamp_ms > time_ms
-            except AgentWorldError as error:
-                if not is_missing(error):
-                    raise
-                low, missing = middle, error
-                continue
-            low, high, missing = (low, middle, missing) if is_after else (middle, high, None)
-        if missing is not None:
-            missing.message += f", so the blocks at {format_iso(time_ms)} cannot be found"
-            missing.remedy = f"set {self._start_name} to {high} or later, or read the bucket or an archive"
-            raise missing
-        return high
+class EventReader(RangeFinder):
+    """Reads the events of a gateway."""
 
     async def read_records(
         self, wanted: EventFilter, heights: range, *, is_raw: bool = False
     ) -> AsyncIterator[list[Record]]:
-        """Yield the records of the matching events at these heights, in batches.
+        """Yield the records of the matching events at these heights, in batches. Then explain what has matched nothing.
 
         If the filter has no kinds, bookkeeping events are left out. If it has kinds, each rejection gets the action's
         kind and payload. ``is_raw`` turns off both.
         """
+        names = set[str]()
+        async for records in self._select_records(wanted, heights, is_raw=is_raw):
+            names.update(record.columns["event"] for record in records)
+            yield records
+        await self.explain_unmatched(wanted, names)
+        if not names and not self._has_explained_range:
+            end = f"; the latest height is {self.latest_height}" if heights.stop > self.latest_height else ""
+            self._tell(Note(f"no matching events in these blocks{end}", is_warning=False))
+
+    async def _select_records(
+        self, wanted: EventFilter, heights: range, *, is_raw: bool
+    ) -> AsyncIterator[list[Record]]:
         hidden_kinds = () if wanted.kinds or is_raw else HIDDEN_KINDS
         async for blocks in self._read_range(wanted, heights, hidden_kinds):
             records = [record for block in blocks for record in records_of(block, hidden_kinds=hidden_kinds)]
             # This fetches blocks, which would slow down the export of all events.
             yield await self._add_rejected_actions(records) if wanted.kinds and not is_raw else records
+
+    async def explain_unmatched(self, wanted: EventFilter, names: Collection[str]) -> None:
+        """Warn about each name in a filter that the world lacks. ``names`` are those of the selected events."""
+        state = self._open_latest_state()
+        kinds = [kind for kind in wanted.kinds if not any(kind_matches(kind, name) for name in names)]
+        try:
+            messages = await explain_kinds(state, kinds)
+            if not names and not (isinstance(self._source, Gateway) and self._source.is_player):
+                messages += await explain_agent_and_row(state, wanted)
+        except AgentWorldError as error:
+            messages = [_describe_unchecked(error)]
+        for message in messages:
+            self._tell(Note(message))
+
+    async def explain_empty_table(self, module_id: str, table: str) -> None:
+        """Warn if a table has no rows because the world does not have it, or its module."""
+        try:
+            message = await explain_table(self._open_latest_state(), module_id, table)
+        except AgentWorldError as error:
+            message = _describe_unchecked(error)
+        if message:
+            self._tell(Note(message))
+
+    def _open_latest_state(self) -> LatestState:
+        return GatewayState(cast("Gateway", self._source))
 
     async def _read_range(
         self, wanted: EventFilter, heights: range, unused_kinds: Collection[str] | None
@@ -176,6 +143,24 @@ class EventReader:
             else record
             for record in records
         ]
+
+
+async def read_table(
+    source: WorldSource, kind: str | Collection[str], *, start: int, to: int | None, tell: Callable[[Note], None]
+) -> list[dict[str, Any]]:
+    """Implement ``GatewayClient.table`` and ``World.table``."""
+    kinds = (kind,) if isinstance(kind, str) else tuple(kind)
+    if not any(kinds):
+        return []
+    reader, is_raw = EventReader(source, tell=tell), kinds == ("*",)
+    heights = await reader.find_heights(start, to or None)
+    batches = reader.read_records(EventFilter(() if is_raw else kinds), heights, is_raw=is_raw)
+    return build_table([record async for batch in batches for record in batch])
+
+
+def _describe_unchecked(error: AgentWorldError) -> str:
+    """Word an error as a warning. The answer itself is complete, even if a later block of a copy is damaged."""
+    return f"a name in the question has matched nothing, and could not be checked: {error}"
 
 
 def _is_rejection(record: Record) -> bool:

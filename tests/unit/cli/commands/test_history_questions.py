@@ -1,0 +1,200 @@
+"""An answer about history that is empty or shorter than its question says why, and a time can stand for a height."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import AsyncExitStack
+
+import pytest
+
+from agentworld.history import read_history
+from agentworld.sources import open_source
+from agentworld.world import World
+from agentworld_client.query.extent import End
+from agentworld_core.errors import NotAvailable, NotFound
+from tests.effort import seeds
+from tests.history_questions import ask_random_questions, read_everything
+from tests.unit.cli.commands.test_events import HOUR_MS, MARKET
+from tests.unit.cli.commands.test_proposal import done
+from tests.unit.cli.test_cli import invoke
+
+pytestmark = pytest.mark.slow
+
+DAY = "2026-01-01 UTC"
+NAMES = {
+    "kinds": ["market.traded", "market.*", "agent.moved", "action.rejected", "agent.left"],
+    "agent": ["ada", "bob"],
+    "row": ["accounts/", "accounts/ada", "accounts/bob"],
+}
+
+
+@pytest.fixture(scope="module")
+def day(tmp_path_factory):
+    """Return a world with a trade at each hour from 01:00 to 23:00, and a folder with its copies of noon and night."""
+    folder = tmp_path_factory.mktemp("day")
+    (folder / "market.py").write_text(MARKET)
+    world = World([folder / "market.py"], strict=True)
+    ada, bob = world.agent("ada"), world.agent("bob")
+    for hour in range(1, 24):
+        buyer, seller = (ada, bob) if hour % 3 else (bob, ada)
+        world.step([buyer.action("market.buy", seller=seller.id, price=hour)], ms=HOUR_MS)
+        if hour % 4 == 0:  # a second block with the same time
+            world.step(
+                [seller.action("agent.move", to=[hour, 0]), buyer.action("market.buy", seller="", price=-1)], ms=0
+            )
+        if hour in (12, 23):
+            name = "noon" if hour == 12 else "night"
+            world.export(folder / f"{name}.tar")
+            done("import", folder / f"{name}.tar", "--node-data", folder / name)
+    return world, folder
+
+
+@pytest.mark.parametrize("seed", seeds("QUESTION_SEEDS", 4, some=2))
+async def test_random_questions_get_the_plain_answer_or_an_explanation(day, seed):
+    world, folder = day
+    async with AsyncExitStack() as stack:
+        places = ("night.tar", "noon.tar", "night", "noon")
+        sources = [await stack.enter_async_context(open_source(str(folder / place))) for place in places]
+        history = await read_everything(sources[0])
+        present = {source: range((await source.tip()).height + 1) for source in (*sources, world._gateway)}
+        outcomes = await ask_random_questions(seed, history, present, NAMES, count=40)
+    assert outcomes.keys() == {"complete", "misnamed", "shortened", "refused"}
+
+
+async def test_an_archive_can_be_read_by_many_threads_at_once(day):
+    async with open_source(str(day[1] / "night.tar")) as archive:
+        heights = [*range(1, day[0].height + 1)] * 10
+        assert [bundle.block.height for bundle in await asyncio.gather(*map(archive.block, heights))] == heights
+
+
+def test_half_a_day_is_not_returned_as_the_whole(day, caplog):
+    noon = day[1] / "noon.tar"
+    assert len([*read_history(noon, "market.traded", start=DAY, to=DAY)]) == 12
+    printed = invoke("events", "market.traded", "--source", noon, "--from", DAY, "--to", DAY)
+    (warning,) = caplog.messages
+    assert re.match(r"this copy of the world ends at height \d+, at 2026-01-01T12:00:00.000Z, so later", warning)
+    assert (printed.exit_code, printed.stderr) == (0, f"warning {warning}\n")
+    with pytest.raises(NotAvailable, match=r"pass to=\d+"):
+        next(read_history(noon, to=99))
+
+
+@pytest.mark.parametrize(
+    ("question", "message"),
+    [
+        ({"kind": "market.tradd"}, "no module emits the event market.tradd; did you mean market.traded?"),
+        ({"kind": "market.buy"}, "it names an action: to list those actions, ask for action.taken"),
+        ({"kind": "market.traded,markt.*"}, "no module emits the event markt.*"),
+        ({"table": "account"}, "has no table account; its tables: accounts, market; did you mean accounts?"),
+        ({"table": "markt.accounts"}, "there is no module markt; active modules: market"),
+        ({"row": "accounts/adda"}, "has no row accounts/adda; did you mean ada?"),
+        ({"row": "market.acounts/ada"}, "market has no table acounts"),
+        ({"agent": "bobb"}, "there is no agent bobb; did you mean bob?"),
+    ],
+    ids=lambda value: next(iter(value.values())) if isinstance(value, dict) else "",
+)
+def test_python_and_the_commands_explain_a_name_alike(day, caplog, question, message):
+    archive, ((option, name),) = day[1] / "night.tar", question.items()
+    list(read_history(archive, **question))
+    (warning,) = caplog.messages
+    assert message in warning
+    for words in (["events", *([] if option == "kind" else [f"--{option}"]), name], ["follow", f"--{option}", name]):
+        printed = invoke(*words, "--source", archive)
+        assert (printed.exit_code, f"warning {warning}\n" in printed.stderr) == (0, True)
+
+
+async def test_an_in_process_world_and_its_clients_explain_a_name_like_the_reader(day, caplog):
+    world, folder = day
+    list(read_history(folder / "night.tar", "market.buy"))
+    with pytest.raises(NotFound) as refusal:
+        world.table("market.buy")
+    async with world.connect(agent="ada") as ada:
+        assert await ada.client.table("market.buy") == []
+        assert [event async for event in ada.events(1, kind="market.buy", follow=False)] == []
+        assert caplog.messages == [refusal.value.message] * 3
+        with pytest.raises(NotFound) as refusal:
+            world.rows("market", "acounts")
+        assert await ada.client.rows("market", "acounts") == {}
+    assert caplog.messages[3:] == [refusal.value.message]
+    printed = await asyncio.to_thread(invoke, "inspect", "rows", "market", "acounts", "--source", folder / "night")
+    assert refusal.value.message in printed.stderr
+
+
+async def test_waiting_for_something_that_has_not_happened_yet_is_quiet(day, caplog):
+    world, folder = day
+    assert [*read_history(folder / "night.tar", "market.noted"), *read_history(folder / "night", table="market")] == []
+    async with world.connect(agent="ada") as ada:
+        assert await ada.client.table("market.traded", start=world.height + 1) == []
+        assert await ada.client.rows("market", "market") == {}
+    assert not caplog.messages
+
+
+async def test_an_agent_that_reads_to_the_latest_block_hears_of_a_doubt(day, caplog, monkeypatch):
+    async def find_end(_source, **_options):
+        return End(5, "the gateway is stalled")
+
+    async with day[0].connect(agent="ada") as ada:
+        monkeypatch.setattr("agentworld_client.query.ranges.find_end", find_end)
+        assert max([event.height async for event in ada.events(1, follow=False)]) == 5
+    assert caplog.messages == ["the blocks after height 5 may be missing, because the gateway is stalled"]
+
+
+def test_rules_that_compute_names_get_a_hint_but_no_error(tmp_path, caplog):
+    (tmp_path / "market.py").write_text(MARKET.replace('"market.noted"', '"market." + text'))
+    world = World([tmp_path / "market.py"], strict=True)
+    world.agent("ada").act("market.note", text="trade")
+    world.export(tmp_path / "world.tar")
+    for kind in ("market.buy", "market.trade", "other.thing"):
+        assert world.table(kind) == [*read_history(tmp_path / "world.tar", kind)]
+    in_process, from_archive = caplog.messages
+    assert in_process == from_archive
+    assert "no module declares the event market.buy; it names an action" in in_process
+
+
+def test_a_fork_says_that_it_lacks_earlier_events(day, tmp_path, caplog):
+    fork = day[0].fork("later")
+    fork.step(ms=HOUR_MS)
+    fork.export(tmp_path / "fork.tar")
+    assert [*read_history(tmp_path / "fork.tar", "market.traded", start=DAY)] == []
+    assert "a fork lacks the events of its origin" in caplog.text
+
+
+def test_a_time_stands_for_a_height(day, tmp_path):
+    world, folder = day
+    source = ("--source", folder / "night.tar")
+    height_at = {row["price"]: row["height"] for row in world.table("market.traded")}
+    two, three = "2026-01-01 02:30 UTC", "2026-01-01T03:00Z"
+    for words in (["state", "market"], ["rows", "market", "accounts"], ["agent", "ada"], ["view", "ada"]):
+        assert done("inspect", *words, "--height", two, *source) == done(
+            "inspect", *words, "--height", height_at[2], *source
+        )
+    assert done("inspect", "block", three, *source)["height"] == height_at[3]
+    assert done("inspect", "view", "ada", "--from", two, *source)["events"][0]["tick"] == height_at[3]
+    assert done("diff", two, three, *source) == done("diff", height_at[2], height_at[3], *source)
+    assert done("diff", three, three, *source) == done("diff", height_at[2], height_at[3], *source)
+    assert done("diff", DAY, DAY, *source) == done("diff", 0, "HEAD", *source)
+    fork = done("fork", "--as", "early", "--height", two, "--data", tmp_path / "early", *source)
+    assert fork["origin"]["height"] == height_at[2]
+    rules = folder / "market.py"
+    checked = done("debug", rules, "--from", two, "--to", three, *source)
+    assert checked == done("debug", rules, "--from", height_at[3], "--to", height_at[3], *source)
+    saved = done("debug", three, "--save-rules", tmp_path / "rules", *source)
+    assert saved["height"] == height_at[3]
+
+
+@pytest.mark.parametrize(
+    ("words", "exit_code", "message"),
+    [
+        (["inspect", "rows", "--height", "2026-01-01 18:00 UTC"], 0, "so the state at --height may be a later one"),
+        (["inspect", "rows", "--height", "2025-12-31 UTC"], 1, "is before the beginning of the world"),
+        (["inspect", "rows", "--height", "soon"], 2, "is neither a height nor a time"),
+        (["inspect", "rows", "--height", "-1"], 2, "is neither a height nor a time"),
+        (["diff", "3/4/2026", "HEAD"], 2, "can mean two dates"),
+        (["debug", "--from", "2026-01-01 02:10 UTC", "--to", "2026-01-01 02:20 UTC"], 1, "no block in this range"),
+        (["events", "--from", "2026-01-01 18:00 UTC"], 0, "which is before the range"),
+        (["events", "--to", "2025-12-31 UTC"], 0, "the range ends before the beginning of the world"),
+    ],
+)
+def test_a_time_that_the_source_does_not_cover_is_reported(day, words, exit_code, message):
+    result = invoke(*words, "--source", day[1] / "noon.tar")
+    assert (result.exit_code, message in result.stderr) == (exit_code, True), result.output
