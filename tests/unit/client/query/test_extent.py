@@ -58,7 +58,7 @@ async def test_a_player_waits_too():
 async def test_a_gateway_that_stays_behind_answers_only_for_its_own_blocks(known, sync):
     gateway = Gateway(5, known=known, sync=sync)
     for to in (None, 6):
-        with pytest.raises(NotAvailable, match=r"blocks after height 5 may be missing.*set to to 5"):
+        with pytest.raises(NotAvailable, match=r"blocks after height 5 may be missing.*pass to=5"):
             await gateway.table(to=to)
     assert len(await gateway.table(to=5)) == 5
 
