@@ -7,7 +7,7 @@ gateways share an address.
 Each module becomes a function that returns its exports. This supports only the syntax that the page uses: named
 imports without cycles, exported constants, functions and classes, and a top-level ``await`` in the scripts that the
 document names. Comments and most white space are dropped, because they would cost another round trip of TCP's slow
-start. A template literal must therefore not span lines.
+start. A template literal must therefore not span lines, and every statement must end with a semicolon.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import re
 from collections.abc import Mapping
 
 from agentworld_core.dataclass import dataclass
+from agentworld_node.api.page_names import shorten_names
 
 _STYLE_TAG = re.compile(r'<link rel="stylesheet" href="page/([\w.]+)">\n')
 _SCRIPT_TAG = re.compile(r'<script type="module" src="page/([\w.]+)"></script>\n')
@@ -28,7 +29,7 @@ _LITERAL = r"""("(?:\\.|[^"\\\n])*"|[`'/](?:.*["`'/])?)"""
 _TRAILING_COMMENT = re.compile(
     r"""^(?=.* // )((?:[^"`'\n]|"(?:\\.|[^"\\\n])*"|`[^`\n]*`)*?[;,{]) // .*""", re.MULTILINE
 )
-_SCRIPT_SPACE = re.compile(_LITERAL + r"| *([;,{(\[])\s*| *([=:})\]?<>|&*]) *")
+_SCRIPT_SPACE = re.compile(_LITERAL + r"| *([;,{}(\[?:])\s*| *([=)\]<>|&*!]|(?<=[\w)\]] )[-+](?= [\w(])) *")
 _STYLE_SPACE = re.compile(_LITERAL + r"|\s*([;,{}])\s*|(:) ")
 _IMPORT = re.compile(r'^(import|export) \{([^}]*)\} from "\./(\w+\.js)";$', re.MULTILINE)
 _EXPORT = re.compile(r"^export ((?:const|class|(?:async )?function\*?) ([\w$]+))", re.MULTILINE)
@@ -53,7 +54,7 @@ def build_bundle(files: Mapping[str, str]) -> Bundle:
     linker = _Linker(files)
     for name in _SCRIPT_TAG.findall(html):
         linker.add(name, is_entry_point=True)
-    script = "".join(linker.parts)
+    script = shorten_names("".join(linker.parts))
     if found := _END_OF_ELEMENT.search(style + script):
         raise ValueError(f"a file of the web page contains {found[0]}, which cannot be inlined; split that text")
     head, rest = _SCRIPT_TAG.sub("", _STYLE_TAG.sub("", html)).split("</head>")
@@ -98,8 +99,8 @@ class _Linker:
         if is_entry_point:
             self.parts.append(f"// {name}\n(async () => {{\n{body}}})();\n")
         else:
-            fields = ", ".join(key if key == value else f"{key}: {value}" for key, value in exports.items())
-            self.parts.append(f"const {_variable_of(name)} = (() => {{\n{body}return {{ {fields} }};\n}})();\n")
+            fields = ",".join(key if key == value else f"{key}:{value}" for key, value in exports.items())
+            self.parts.append(f"const {_variable_of(name)}=(()=>{{{body}return{{{fields}}};}})();\n")
             self._exports[name] = list(exports)
 
 

@@ -99,6 +99,15 @@ def test_bundle_drops_comments_and_spaces_only_outside_of_literals(literal: str)
     assert f"const a={literal};f(a,1);}}" in bundle.html
 
 
+def test_bundle_shortens_no_name_that_may_be_text_or_a_property() -> None:
+    html = '<script type="module" src="page/main.js"></script>\n</head>'
+    names = ("onlyCalled", "inText", "inTemplate", "afterDot", "asKey")
+    code = "".join(f"function {name}() {{}}\n" for name in names)
+    code += 'f("inText", `inTemplate ${onlyCalled()}`, a.afterDot, { asKey: 1 });\n'
+    bundle = build_bundle({"index.html": html, "main.js": code})
+    assert [bundle.html.count(name) for name in names] == [0, 2, 2, 2, 2]
+
+
 async def test_page_can_be_disabled(alone: MemoryWorld) -> None:
     alone.material.write_settings({"gateway": {"page": False}})
     (node,) = await alone.start("v0")
