@@ -52,6 +52,7 @@ COUNT_SOCKET_RESULTS = """{
     }
   };
 }"""
+KEY_CODES = {"Tab": 9, "Enter": 13, "End": 35}
 DISABLED_CHROMIUM_FEATURES = (
     # GWP-ASan moves a random sample of allocations to the end of a page, so an empty font name can get an odd address.
     # The system's fontconfig reads an odd pointer as an offset, and the browser crashes.
@@ -102,7 +103,7 @@ class Page(ABC):
 
     @abstractmethod
     async def press(self, key: str) -> None:
-        """Press an arrow key in the focused element."""
+        """Press an arrow key in the focused element. Chromium also takes the keys in ``KEY_CODES``."""
 
     @abstractmethod
     def problem(self, method: str, params: dict[str, Any]) -> str | None:
@@ -232,8 +233,10 @@ class Chromium(Page):
         return None if "exceptionDetails" in evaluation else evaluation["result"].get("value")
 
     async def press(self, key: str) -> None:
-        for kind in ("keyDown", "keyUp"):
-            await self.call("Input.dispatchKeyEvent", type=kind, key=key, code=key)
+        # The browser's own reaction to a key, such as moving the focus or scrolling, depends on its code.
+        fields = {"key": key, "code": key, "windowsVirtualKeyCode": KEY_CODES.get(key, 0)}
+        await self.call("Input.dispatchKeyEvent", type="keyDown", text="\r" if key == "Enter" else "", **fields)
+        await self.call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
     @contextlib.asynccontextmanager
     async def another_tab(self) -> AsyncIterator[Chromium]:

@@ -1,4 +1,4 @@
-"""Install js-libp2p for the tests' JavaScript programs. The packages come from a lock file and are cached in build/."""
+"""Install the npm packages of the tests, such as js-libp2p. They come from a lock file and are cached in build/."""
 
 from __future__ import annotations
 
@@ -14,6 +14,11 @@ LOCKED = ROOT / "tests" / "integration" / "js"
 
 def with_packages(program: Path) -> Path:
     """Install the packages if needed, copy a program next to them so that it can import them, and return the copy."""
+    return Path(shutil.copy(program, install_packages()))
+
+
+def install_packages() -> Path:
+    """Install the packages if needed, and return the directory that contains ``node_modules``."""
     folder = ROOT / "build" / "js"
     lock = (LOCKED / "package-lock.json").read_bytes()
     stamp = folder / "installed-lock.json"
@@ -28,7 +33,7 @@ def with_packages(program: Path) -> Path:
             print(f"npm ci failed and is tried once more: {failure}")
             run(*install, cwd=folder)
         stamp.write_bytes(lock)
-    return Path(shutil.copy(program, folder))
+    return folder
 
 
 def _with_addresses(lock: dict[str, Any]) -> dict[str, Any]:

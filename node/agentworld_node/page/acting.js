@@ -328,20 +328,21 @@ export function confirmAction(question, confirmLabel) {
 export function createForm(id, fields, label, submit) {
   const status = el("p", { role: "status" });
   const button = el("button", { className: "main", textContent: label });
-  const form = el("form", { id }, ...fields, button, status);
+  const form = el("form", { id }, ...fields, el("div", { className: "submit" }, button, status));
   form.onsubmit = async (event) => {
     event.preventDefault();
-    button.disabled = true;
+    if (button.ariaDisabled) return;
+    button.ariaDisabled = "true"; // a disabled button would lose the focus
     status.className = "soft";
     status.textContent = "Submitting…";
     try {
       status.textContent = (await submit()) ?? "";
       status.className = "good";
     } catch (error) {
-      status.textContent = error.message;
+      status.textContent = error.message.replace(/^refused: \S+ refuses it:/, "Refused:");
       status.className = "bad";
     }
-    button.disabled = false;
+    button.ariaDisabled = null;
     status.scrollIntoView({ block: "nearest" });
   };
   return form;
@@ -419,8 +420,24 @@ function collectActionSchemas({ actions, modules }) {
   return schemas;
 }
 
-let lastKind = null;
 let currentForm = null; // the most recent action form: {id, kind, otherKind, inputs}
+
+/** Return the action that the user last chose in this tab as {kind, otherKind}, so that a reload keeps it. */
+function recallChoice(me) {
+  try {
+    return JSON.parse(sessionStorage.getItem(`agent-world action ${me.genesis}`)) ?? {};
+  } catch {
+    return me.choice ?? {}; // the browser denies the use of storage
+  }
+}
+
+function rememberChoice(me, choice) {
+  try {
+    sessionStorage.setItem(`agent-world action ${me.genesis}`, JSON.stringify(choice));
+  } catch {
+    me.choice = choice;
+  }
+}
 
 /** Undo the capitalization and the trailing space that phone keyboards add to a name. */
 const normalizeName = (name) => name.trim().toLowerCase();
@@ -472,17 +489,22 @@ export function createActionForm(me, description, to, recentActions) {
     );
   };
   const moduleKinds = options.filter((name) => !isBuiltIn(name));
-  kind.value = options.includes(lastKind) ? lastKind : suggestKind(moduleKinds, recentActions);
+  const choice = recallChoice(me);
+  const remember = () => rememberChoice(me, { kind: kind.value, otherKind: otherKind.value });
+  kind.value = [...options, ""].includes(choice.kind) ? choice.kind : suggestKind(moduleKinds, recentActions);
+  otherKind.value ||= choice.otherKind ?? "";
+  otherKind.oninput = remember;
   if (previous && [...options, ""].includes(previous.kind.value))
     [kind.value, formState.inputs] = [previous.kind.value, previous.inputs];
   kind.oninput = () => {
-    lastKind = kind.value;
+    remember();
     formState.inputs = new Map();
     renderFields();
     kind.form.querySelector("[role=status]").textContent = "";
   };
   renderFields();
   return createForm("action-form", [kind, fieldBox], "Sign and submit", async () => {
+    remember();
     const values = readPayload();
     for (const field of isBuiltIn(kind.value) ? ["to", "object_id"] : [])
       if (typeof values[field] === "string") values[field] = normalizeName(values[field]);

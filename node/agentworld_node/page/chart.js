@@ -10,8 +10,28 @@ const [WIDTH, HEIGHT] = [1000, 100];
 const lowestOf = (values) => values.reduce((a, b) => (b < a ? b : a));
 const highestOf = (values) => values.reduce((a, b) => (b > a ? b : a));
 
-/** Return the name of the series that is most likely to be of interest. */
-export const preferredSeries = (names) => names.find((name) => /price|total|^\w+$/.test(name)) ?? names[0];
+const COUNTER_NAME = /(^|[ _])(week|round|turn|day|month|year|period|phase|tick|beat|step|height|id|index|number)$/;
+const JUDGED_POINTS = 200;
+
+/** Return how much a series is likely to tell. A clock or a constant tells least, and a value that swings most. */
+function interestOf(name, points) {
+  const values = points.slice(-JUDGED_POINTS).map(([, value]) => value);
+  const rises = values.some((value, index) => value > values[index - 1]);
+  const falls = values.some((value, index) => value < values[index - 1]);
+  let interest = 0;
+  if (!COUNTER_NAME.test(name)) interest += 16;
+  if (rises || falls) interest += 8;
+  if (/price|total/.test(name)) interest += 4;
+  if (rises && falls) interest += 2;
+  if (!points.ofRow) interest += 1;
+  return interest;
+}
+
+/** Return the name of the most interesting series in a map of names to points. */
+export function preferredSeries(lines) {
+  const rated = [...lines].map(([name, points]) => ({ name, interest: interestOf(name, points) }));
+  return rated.sort((a, b) => b.interest - a.interest)[0]?.name;
+}
 
 function createParts() {
   const svg = document.createElementNS(SVG_NAMESPACE, "svg");
@@ -25,9 +45,10 @@ function createParts() {
 /**
  * Draw [height, value] points in `box`, for the blocks `from` to `to`, with a vertical marker at the height `marked`.
  *
- * With `isSampled`, the points are only some of the values in that range.
+ * With `isSampled`, the points are only some of the values in that range. With `isStepped`, each value lasts until the
+ * next point.
  */
-export function drawChart(box, points, { name, from, to, marked, isSampled = false }) {
+export function drawChart(box, points, { name, from, to, marked, isSampled = false, isStepped = false }) {
   if (!box.firstChild) box.append(...createParts());
   const [yAxis, svg, xAxis, figures] = box.children;
   const values = points.map(([, value]) => value);
@@ -38,9 +59,13 @@ export function drawChart(box, points, { name, from, to, marked, isSampled = fal
   // A long history has many values for each column of pixels, of which four determine the picture.
   const columns = new Map(points.map(([height]) => [x(height), []]));
   for (const [height, value] of points) columns.get(x(height)).push(value);
-  const corners = [...columns].flatMap(([left, all]) =>
-    [all[0], lowestOf(all), highestOf(all), all.at(-1)].map((value) => `${left} ${y(value)}`));
-  svg.firstChild.setAttribute("d", `M${corners.join("L")}`);
+  const strokes = [...columns].map(([left, all], index) => {
+    const corners = [all[0], lowestOf(all), highestOf(all), all.at(-1)].map((value) => `${left} ${y(value)}`);
+    if (index === 0) return `M${corners.join("L")}`;
+    return `${isStepped ? `H${left}` : ""}L${corners.join("L")}`;
+  });
+  if (from === to) strokes.push(`H${WIDTH}`); // a single point would be invisible
+  svg.firstChild.setAttribute("d", strokes.join(""));
   svg.lastChild.setAttribute("d", marked >= from && marked <= to ? `M${x(marked)} 0V${HEIGHT}` : "");
   box.classList.toggle("sampled", isSampled);
   const label = (text) => el("span", {}, text);

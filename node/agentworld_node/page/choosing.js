@@ -22,6 +22,7 @@ onDraw(async (scene) => {
   const { classList } = document.body;
   classList.toggle("chosen", hasSelection);
   classList.toggle("charting", Boolean(view.selection.line));
+  classList.toggle("acting", Boolean(view.selection.acting) && !session.isPlayer);
   classList.toggle("town", !session.isPlayer && view.live.isTown());
   // The town layout hides the details panel until the user selects something.
   if (!hasSelection && classList.contains("town")) return pendingRequest.abort();

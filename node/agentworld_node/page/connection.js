@@ -5,9 +5,11 @@
 import { Player } from "./acting.js";
 import { invalidateDetails } from "./choosing.js";
 import { description } from "./client.js";
+import { gatewayTime, setClock } from "./clock.js";
 import { trustGenesis } from "./details.js";
-import { $, formatTime } from "./dom.js";
+import { $ } from "./dom.js";
 import { completeScene, fetchState, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
+import { formatInstant } from "./instants.js";
 import { followAsPlayer, showWaiting } from "./playermode.js";
 import { refreshPeople } from "./playing.js";
 import { credentials, get, getPlayerWorld, session, sessionEvents } from "./session.js";
@@ -39,6 +41,7 @@ export async function connect() {
       stream = new AbortController();
       return await followAsPlayer(world, stream.signal, connect);
     }
+    setClock(world);
     const [status, governance, state] = await Promise.all([get("v1/status"), loadGovernanceKeys(), fetchState(null)]);
     if (attempt !== currentAttempt) return;
     const couldAct = view.canAct;
@@ -102,6 +105,8 @@ async function showHealth() {
   if (document.hidden || session.isPlayer !== false) return;
   try {
     const options = { onRetry: showDisconnected, patience: 0 }; // the next poll is the retry
+    // Polls can overlap. A height that a later poll reports says nothing about the gateway's lag during this one.
+    const knownHeight = networkHeight;
     const requests = ["v1/status", "v1/consensus"].map((path) => get(path, undefined, options));
     const [status, consensus] = await Promise.all(requests);
     if (view.live && view.canAct !== canActOn(status)) connect(); // the user's role has been changed
@@ -115,8 +120,8 @@ async function showHealth() {
     const { stalled, message } = consensus.verdict;
     const reachableCount = view.validators.filter((validator) => validator.in_touch).length;
     const height = status.head?.height ?? 0;
-    const isReplaying = height < Math.max(networkHeight, status.sync.network_height - MAX_USUAL_LAG);
     networkHeight = status.sync.network_height;
+    const isReplaying = height < Math.max(Math.min(knownHeight, networkHeight), networkHeight - MAX_USUAL_LAG);
     const progress = `The gateway has only ${formatNumber(height)} of ${formatNumber(networkHeight)} blocks so far.`;
     const syncProblem = status.sync.state !== "in_sync" && status.sync.reason;
     const behindReason = isReplaying ? progress : syncProblem;
@@ -125,8 +130,8 @@ async function showHealth() {
     else if (stalled || syncProblem) missing = "The gateway may lack the newest blocks.";
     if (missing !== view.missing) scheduleDraw();
     view.missing = missing;
-    const quietText = view.live?.time ? `Idle since ${formatTime(view.live.time)}` : "No blocks yet";
-    const isRecent = view.live?.time && Date.now() - view.live.time < 15_000;
+    const quietText = view.live?.time ? `Idle since ${formatInstant(view.live.time)}` : "No blocks yet";
+    const isRecent = view.live?.time && gatewayTime() - view.live.time < 15_000;
     $("state").className = stalled || behindReason ? "bad" : "";
     let stateText = quietText;
     if (isReplaying) stateText = "Still replaying";

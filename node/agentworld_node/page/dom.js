@@ -11,16 +11,6 @@ export function el(tag, properties = {}, ...children) {
   return element;
 }
 
-const timeFormat = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const dateTimeFormat = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
-
-/** Format a timestamp in milliseconds as the time of day. */
-export const formatTime = (ms) => timeFormat.format(ms);
-
-/** Format a timestamp in milliseconds as the time of day, with the date unless it is today. */
-export const formatTimestamp = (ms) =>
-  (new Date(ms).toDateString() === new Date().toDateString() ? timeFormat : dateTimeFormat).format(ms);
-
 /**
  * Reconcile the children of `list` with `items`, matching them by `keyOf(item)`.
  *
@@ -40,6 +30,19 @@ export function syncChildren(list, items, keyOf, create, update = () => {}) {
   }
   for (const element of existing.values()) element.remove();
 }
+
+const focusablesOf = (box) => [...box.querySelectorAll("button, a, input, select, summary, [tabindex]")];
+
+/** Call `rebuild`, which replaces elements in `box`. If one of them has the focus, its successor gets it. */
+export function keepingFocus(box, rebuild) {
+  const index = box.contains(document.activeElement) ? focusablesOf(box).indexOf(document.activeElement) : -1;
+  rebuild();
+  if (index >= 0 && !box.contains(document.activeElement)) focusablesOf(box)[index]?.focus({ preventScroll: true });
+}
+
+/** Create a box in which a wide table scrolls sideways, also with the keyboard. */
+export const scrollBox = (name, table) =>
+  el("div", { className: "wide", tabIndex: 0, role: "group", ariaLabel: name }, table);
 
 /** Create a two-column table from [name, value] pairs. */
 export const keyValueTable = (pairs) =>

@@ -3,8 +3,9 @@
 // The first page of the whole world comes from the scene. All other pages come from a feed. The line below the list
 // always names the blocks that the page covers.
 
-import { $, el, formatTime, formatTimestamp, setCurrent, syncChildren } from "./dom.js";
+import { $, el, setCurrent, syncChildren } from "./dom.js";
 import { Feed } from "./feed.js";
+import { formatLocalTime } from "./instants.js";
 import { cleanQuery } from "./lookup.js";
 import { eventMarks } from "./privacy.js";
 import { draw, scheduleDraw, view } from "./view.js";
@@ -120,6 +121,8 @@ export function showEvents(scene, selection, select, isLive) {
     item.phrases = row.phrases;
     setCurrent(item.firstChild, row.id ? row.id === action : selectionOf(row).event === event);
   });
+  // A player's rows are not buttons, so the list itself must take the focus to be scrolled with the keyboard.
+  list.tabIndex = select ? -1 : 0;
   $("pager").hidden = !select;
   if (select && !isFrozen) showPager(scene, matches, rows, candidates.length > limit);
 }
@@ -132,7 +135,7 @@ function createLine(row, select) {
   const [summary, ...consequences] = row.phrases.map(withMarks);
   const line = el("span", {}, ...summary, ...consequences.map((parts) => el("em", {}, " → ", ...parts)));
   if (row.refused || row.events.some(({ kind }) => kind === "module.call_failed")) line.className = "bad";
-  const time = row.time === null ? [] : [el("i", {}, (select ? formatTimestamp : formatTime)(row.time))];
+  const time = row.time === null ? [] : [el("i", {}, formatLocalTime(row.time))];
   const cells = [el("i", {}, formatNumber(row.height)), ...time, el("b", { title: row.actor }, row.actor), line];
   return select ? el("button", { onclick: () => select(selectionOf(row)) }, ...cells) : el("p", {}, ...cells);
 }

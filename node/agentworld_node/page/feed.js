@@ -147,7 +147,8 @@ function describeWrites(items) {
   for (const [index, write] of writes.slice(0, -1).entries()) {
     const [before, after] = [writes[index + 1].value, write.value];
     if (before === UNKNOWN || after === UNKNOWN || (before !== undefined && after === undefined)) continue;
-    const describe = ([path, from, to]) => `${path.join(" ")} ${formatValue(from)} → ${formatValue(to)}`.trim();
+    const describe = ([path, ...sides]) =>
+      `${path.join(" ")} ${sides.map((value) => formatValue(value, path.join(" "))).join(" → ")}`.trim();
     const isNew = before === undefined && after !== undefined;
     const text = isNew ? `created with ${formatValue(after)}` : diffValues(before, after).map(describe).join(", ");
     write.phrases = [`${write.kind}: ${text || "no change"}`];

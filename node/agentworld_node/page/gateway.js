@@ -1,6 +1,7 @@
 // Load blocks and state from the gateway that serves the page. URLs are relative, so that a reverse proxy works.
 
 import { inWords } from "./client.js";
+import { BackwardReader } from "./history.js";
 import { get, send } from "./session.js";
 import { readServerSentEvents, withDeadline } from "./transport.js";
 import { decode, unhex } from "./wire.js";
@@ -10,6 +11,7 @@ export const HISTORY_BLOCKS = 255; // a scene shows the events of this many earl
 const SCENE_PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
 // Limits on the module tables that a scene loads. Each response is at most 1 MiB.
 const [MAX_TABLES, MAX_ROW_REQUESTS] = [32, 48];
+const MAX_CHART_REQUESTS = 12;
 const MAX_EPOCHS = 64; // how many membership directories are searched for governance keys
 const STREAM_SILENCE_MS = 60_000; // the gateway sends a keep-alive every 15 s
 const PARALLEL_REQUESTS = 5; // a gateway allows each client eight concurrent queries of past states
@@ -151,10 +153,18 @@ export async function fetchChangedRows(from, to) {
   return { entries, hasMore: next !== null };
 }
 
-/** Add the events of the preceding HISTORY_BLOCKS blocks to a scene. */
+/** Add the events of the preceding HISTORY_BLOCKS blocks to a scene, and older chart points if these have none. */
 export async function backfillHistory(scene, signal) {
   const last = scene.height - 1;
   if (last > 0) scene.prependHistory(await fetchBlocks(Math.max(1, last + 1 - HISTORY_BLOCKS), last, signal));
+  if (scene.series.size || !scene.versions.size || scene.needsMap()) return;
+  // Beats keep adding blocks after a game has ended. Its chart takes the place of the map, so look further back for it.
+  const filter = { kind: "module.emitted,module.state_updated,module.rows_changed" };
+  const reader = new BackwardReader((from, to) => fetchEventPage(from, to, filter, signal), last - HISTORY_BLOCKS);
+  const blocks = [];
+  for (let count = 0; count < MAX_CHART_REQUESTS && blocks.length < HISTORY_BLOCKS && !reader.isDone; count++)
+    blocks.push(...(await reader.read()));
+  scene.addOlderSeries(blocks.reverse());
 }
 
 /**

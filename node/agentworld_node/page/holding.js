@@ -3,6 +3,7 @@
 // Every viewer sees the pause state. Commands go to the supervisor, which only a browser on its own machine can reach.
 
 import { inWords } from "./client.js";
+import { setClockStopped } from "./clock.js";
 import { $, el } from "./dom.js";
 import { get, session, sessionEvents } from "./session.js";
 import { notify } from "./view.js";
@@ -46,6 +47,7 @@ async function sendCommand(body) {
 
 function render(state) {
   timeState = state;
+  setClockStopped(state.paused || state.recording);
   const pausedText = timeState.beat === null ? "Paused" : `Paused after beat ${timeState.beat}`;
   const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed}× speed` : "";
   if (timeState.recording) paceLabel.textContent = "Recorded run";

@@ -54,7 +54,7 @@ export function createKeyPanel(me) {
     me.store(Object.assign(me.person, { wasOffered: true }));
   };
   const closeButton = el("button", { type: "button", onclick: dismiss }, "Close");
-  offer.firstChild.after(el("div", { className: "pair" }, offer.querySelector("button"), closeButton));
+  offer.querySelector("button").after(closeButton);
   offer.hidden = !me.agentId || Boolean(me.person.wasOffered);
   const keyBox = el("div");
   const rekeyForm = me.canChangeKeys ? createRekeyForm(me) : "";

@@ -1,4 +1,4 @@
-// Chart one number over the whole history of the world, by sampling past states.
+// Chart one number over the whole history of the world, from the changes of its row or by sampling past states.
 //
 // A "line" describes the number. It is either a {key, path} into the state, or a {column} of the census together with
 // an {agent} or with a {statistic} over all agents.
@@ -8,8 +8,9 @@ import { showDetails } from "./details.js";
 import { el } from "./dom.js";
 import { fetchPartialScene, fetchSnapshotHeight } from "./gateway.js";
 import { recentCensus } from "./people.js";
+import { RowChanges } from "./rowchanges.js";
 import { onDraw, scheduleDraw, view } from "./view.js";
-import { formatNumber, isNumber } from "./world.js";
+import { formatNumber, isNumber, Scene } from "./world.js";
 
 // The smaller limit applies if each sample has to load the rows of more than a thousand agents.
 const [MAX_POINTS, MAX_POINTS_IN_LARGE_WORLD] = [64, 24];
@@ -28,6 +29,18 @@ function valueIn(scene, { key, path, column, agent }) {
 function prefixesOf({ key, prefix, agent }) {
   if (key || prefix === "agent/") return [key ?? prefix];
   return [`agent/${agent ?? ""}`, prefix.endsWith("/") ? prefix + (agent ?? "") : prefix];
+}
+
+/** Return the state key of the table row that holds the number of a line, or null if it is not in a single row. */
+function rowKeyOf({ key, prefix, agent }) {
+  const fullKey = key ?? (agent ? prefix + agent : "");
+  return fullKey.startsWith("row/") ? fullKey : null;
+}
+
+/** Return the value of a line in one version of its row. */
+function valueInRow(line, key, row) {
+  const agents = line.agent ? [{ key: `agent/${line.agent}`, value: { position: [0, 0] } }] : [];
+  return valueIn(new Scene(0, [...agents, { key, value: row ?? null }]), line);
 }
 
 /**
@@ -54,6 +67,7 @@ export function showLine(line, select) {
   const source = JSON.stringify([view.genesisHash, { ...line, statistic: null }]);
   const values = currentChart?.source === source && !currentChart.failure ? currentChart.values : new Map();
   currentChart = { line, source, title, statButtons, chart, status, values, isLoading: false, failure: "" };
+  if (rowKeyOf(line)) currentChart.rowChanges = new RowChanges(rowKeyOf(line), view.live.height);
   showDetails(title, el("div", { className: "pair" }, ...statButtons), chart, status);
   scheduleDraw();
 }
@@ -83,6 +97,30 @@ async function loadSamples(state) {
 
 onDraw(() => {
   if (!currentChart || currentChart.line !== view.selection.line) return;
+  const { rowChanges, status } = currentChart;
+  const changes = rowChanges?.read(view.live.height);
+  if (changes) drawChanges(changes);
+  else if (rowChanges?.isLoading) status.textContent = "Loading…";
+  else drawSamples();
+});
+
+/** Draw every change of a row. The axis ends with the changes, because a short game may be part of a long history. */
+function drawChanges(changes) {
+  const { line, title, chart, status, rowChanges } = currentChart;
+  const points = changes
+    .map(([height, row]) => [height, valueInRow(line, rowChanges.key, row)])
+    .filter(([, value]) => isNumber(value));
+  chart.hidden = !points.length;
+  if (points.length) {
+    const [from, to] = [points[0][0], points.at(-1)[0]];
+    drawChart(chart, points, { name: title, from, to, marked: view.past?.height, isStepped: true });
+  }
+  const count = `${changes.length} ${changes.length === 1 ? "change" : "changes"}`;
+  const range = rowChanges.range.map(formatNumber).join(" to ");
+  status.textContent = `Complete: the row has ${count} in blocks ${range}. ${view.missing}`;
+}
+
+function drawSamples() {
   const { line, title, statButtons, chart, status, values } = currentChart;
   if (!currentChart.isLoading) loadSamples(currentChart);
   const heights = sampleHeights(line);
@@ -104,4 +142,4 @@ onDraw(() => {
   let caption = `The value after each of the ${range}.`;
   if (isSampled) caption = `Sampled: ${sampleCount} of the ${range}. Changes between the samples are missing.`;
   status.textContent = `${caption}${isLoading ? " Loading…" : ""}${currentChart.failure} ${view.missing}`;
-});
+}

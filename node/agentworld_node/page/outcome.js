@@ -32,7 +32,7 @@ export function showOutcome(scenes, names) {
     const cell = (textContent, index) =>
       el("td", { textContent, className: texts[0][index] === texts[1][index] ? "number soft" : "number" });
     const row = (cells, side) =>
-      el("tr", {}, headerCell(side ? "" : name), headerCell(names[side]), ...cells.map(cell));
+      el("tr", {}, side ? el("td") : headerCell(name), headerCell(names[side]), ...cells.map(cell));
     return el("tbody", { title: id }, ...texts.map(row));
   });
   const headerRow = el(

@@ -2,12 +2,13 @@
 
 import { diffScenes, diffTableRows } from "./changes.js";
 import { drawChart, preferredSeries } from "./chart.js";
-import { $, el, formatTimestamp, syncChildren } from "./dom.js";
+import { $, el, keepingFocus, syncChildren } from "./dom.js";
+import { formatInstant } from "./instants.js";
 import { showOutcome } from "./outcome.js";
-import { sortedIndexes } from "./people.js";
+import { createTablePreview, previewOrders } from "./previews.js";
 import { stateMarks, tableMarks } from "./privacy.js";
-import { rowTable, stateTables, tableHeading } from "./tables.js";
-import { decodeModuleState, formatNumber, formatValue, isNumber, subtract } from "./world.js";
+import { stateTables, tableHeading } from "./tables.js";
+import { decodeModuleState, formatNumber, formatValue, isQuantity, subtract } from "./world.js";
 
 const MAX_CHANGES = 300;
 // The number of rows that are shown of each list in a module's state.
@@ -30,7 +31,7 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
     searchText(row).includes(query),
   );
   const times =
-    oldScene.time && !oldScene.world ? ` · ${formatTimestamp(oldScene.time)} to ${formatTimestamp(newScene.time)}` : "";
+    oldScene.time && !oldScene.world ? ` · ${formatInstant(oldScene.time)} to ${formatInstant(newScene.time)}` : "";
   const count = `${formatNumber(changes.length)}${rowChanges.hasMore ? "+" : ""}`;
   const span = oldScene.world
     ? `, ${block(oldScene)}, to ${worldName}, ${block(newScene)}`
@@ -39,12 +40,13 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   const subtitle = `${count} from ${names[0]}${span}${times}${unread}`;
   $("changes-title").replaceChildren("Changes ", el("span", { textContent: subtitle }));
   const lines = changes.slice(0, MAX_CHANGES).map(({ kind, id, path, before, after, entry }) => {
-    const [from, to] = [before, after].map((value) => (value === undefined ? null : formatValue(value)));
-    const delta = isNumber(before) && isNumber(after) ? subtract(after, before) : null;
+    const name = path.join(" ");
+    const [from, to] = [before, after].map((value) => (value === undefined ? null : formatValue(value, name)));
+    const delta = isQuantity(before, name) && isQuantity(after, name) ? subtract(after, before) : null;
     let change = `${from} → ${to}`;
     if (from === null) change = `added: ${to}`;
     else if (to === null) change = `removed: ${from}`;
-    const line = el("span", { className: from === null ? "added" : "" }, `${path.join(" ")} `, el("em", {}, change));
+    const line = el("span", { className: from === null ? "added" : "" }, `${name} `, el("em", {}, change));
     if (delta !== null) line.append(el("em", {}, ` (${delta > 0 ? "+" : ""}${formatNumber(delta)})`));
     const onclick = () => select(entry ? { entry } : { [kind]: id });
     return el("li", {}, el("button", { onclick }, el("i", {}, kind), el("b", {}, id), line));
@@ -56,77 +58,71 @@ export function showChanges(oldScene, newScene, rowChanges, select) {
   $("changes").replaceChildren(...lines, ...(footer ? [el("li", { className: "message" }, footer)] : []));
 }
 
-/** Create the heading and the first rows of a module's table. A table that is too large to load has only a link. */
-function createTablePreview(scene, module, name, count, select) {
-  const rows = scene.tableRows.get(`${module}/${name}`) ?? new Map();
-  const keys = [...rows.keys()];
-  const sortKeys = keys.map((key) => (/^\d{1,15}$/.test(key) ? Number(key) : key));
-  const firstKeys = sortedIndexes(keys.keys(), sortKeys, false, MAX_MODULE_ROWS).map((index) => keys[index]);
-  const prefix = `row/${module}/${name}/`;
-  const table = rowTable(firstKeys.map((key) => [key, rows.get(key)]), {
-    select: (key) => select({ entry: prefix + key }),
-    line: (key, ...path) => ({ key: prefix + key, path }),
-  });
-  const button = { className: "plain mark", hidden: count <= firstKeys.length, onclick: () => select({ module }) };
-  const showAllButton = el("button", button, `Show all ${formatNumber(count)}`);
-  return el("div", {}, tableHeading(name, count, tableMarks(module, name)), table, showAllButton);
-}
-
-/** Show each module's state, table sizes and a chart of one of its numbers. Without a map, its rows come first. */
+/** Show each module's state, its tables or their sizes, and a chart of one of its numbers. */
 export function showModules(scene, select) {
+  const isPlaceless = document.body.classList.contains("placeless");
   const ids = [
     ...new Set([scene.versions, scene.modules, scene.series].flatMap((source) => [...source.keys()])),
   ].sort();
+  // The tables of a module without a chart would push the first chart off the screen.
+  if (isPlaceless) ids.sort((a, b) => Number(scene.series.has(b)) - Number(scene.series.has(a)));
   $("modules-title").replaceChildren("Modules ", el("span", { textContent: ids.length ? "" : "none yet" }));
   const create = (id) => {
     const name = el("button", { className: "plain", textContent: id, onclick: () => select({ module: id }) });
-    const title = el("h3", {}, name, el("span"), el("select"));
-    const onclick = () => select({ line: { module: id, series: title.lastChild.value || undefined } });
-    const whole = el("button", { className: "plain mark", onclick }, "Chart the whole history");
+    const title = el("h3", {}, name, el("span"), el("select", { ariaLabel: `Value to chart for ${id}` }));
+    const whole = el("button", { className: "plain mark" }, "Chart the whole history");
     const caption = el("p", { className: "caption" }, el("span"), whole);
-    const [previews, chart] = ["previews", "chart"].map((className) => el("div", { className }));
-    return el("article", {}, title, previews, chart, caption, el("div"));
+    const plot = el("div", { className: "plot" }, el("div", { className: "chart" }), caption);
+    const data = el("div", { className: "data" }, el("div", { className: "previews" }), el("div"));
+    return el("article", {}, title, plot, data);
   };
   syncChildren($("modules"), ids, (id) => id, create, (box, id) => {
-    const [title, previews, chart, caption, state] = box.children;
-    const seriesSelect = title.lastChild;
-    seriesSelect.previousSibling.replaceChildren(scene.versions.get(id) ?? "", ...stateMarks(id));
-    const lines = scene.series.get(id) ?? new Map();
-    const names = [...lines.keys()];
-    if (seriesSelect.length !== lines.size || !lines.has(seriesSelect.value)) {
-      const preferred = lines.has(seriesSelect.value) ? seriesSelect.value : preferredSeries(names);
-      seriesSelect.replaceChildren(...names.map((name) => el("option", { textContent: name })));
-      if (preferred) seriesSelect.value = preferred;
-    }
-    seriesSelect.ariaLabel = `Value to chart for ${id}`;
-    seriesSelect.onchange = () => showModules(scene, select);
-    seriesSelect.hidden = chart.hidden = !lines.size;
-    caption.firstChild.textContent = "";
-    if (lines.size) {
-      const name = seriesSelect.value;
-      const points = lines.get(name);
-      const [from, to] = [points[0][0], points.at(-1)[0]];
-      drawChart(chart, points, { name, from, to });
-      caption.firstChild.textContent = `Recent values, of blocks ${formatNumber(from)} to ${formatNumber(to)}. `;
-    }
-    const isPlaceless = document.body.classList.contains("placeless");
-    const limit = isPlaceless ? MAX_MODULE_ROWS_WITHOUT_MAP : MAX_MODULE_ROWS;
+    const [title, plot, data] = box.children;
+    title.children[1].replaceChildren(scene.versions.get(id) ?? "", ...stateMarks(id));
+    showModuleChart(plot, title.lastChild, scene, id, select);
     const [encodedState, rowCounts] = [scene.modules.get(id), scene.rowCounts.get(id)];
-    const renderKey = [encodedState, rowCounts, isPlaceless && scene.rowRevision];
-    if (box.matches(":active") || state.renderKey?.every((input, index) => input === renderKey[index])) return;
-    state.renderKey = renderKey;
+    const renderKey = [encodedState, rowCounts, isPlaceless && scene.rowRevision, previewOrders.revision];
+    // A button that is replaced while it is pressed loses its click.
+    const isPressed = box.matches(":active") && data.renderKey?.at(-1) === previewOrders.revision;
+    if (isPressed || data.renderKey?.every((input, index) => input === renderKey[index])) return;
+    data.renderKey = renderKey;
+    const limit = isPlaceless ? MAX_MODULE_ROWS_WITHOUT_MAP : MAX_MODULE_ROWS;
     const parts = encodedState
       ? stateTables(decodeModuleState(encodedState), limit, `modstate/${id}`, () => select({ module: id }))
       : [];
     const sizes = Object.entries(rowCounts ?? {});
     if (!parts.length && !sizes.length) parts.push(el("p", { className: "soft", textContent: "No state yet" }));
-    previews.replaceChildren();
+    const previews = [];
     for (const [name, count] of sizes) {
-      if (isPlaceless) previews.append(createTablePreview(scene, id, name, count, select));
+      if (isPlaceless) previews.push(createTablePreview(scene, id, name, count, select));
       else parts.push(tableHeading(name, count, tableMarks(id, name)));
     }
-    state.replaceChildren(...parts);
+    keepingFocus(data, () => {
+      data.firstChild.replaceChildren(...previews);
+      data.lastChild.replaceChildren(...parts);
+    });
   });
+}
+
+/** Draw the recent values of the series that the user has picked in `choice`, or else of the most interesting one. */
+function showModuleChart(plot, choice, scene, module, select) {
+  const [chart, caption] = plot.children;
+  const lines = scene.series.get(module) ?? new Map();
+  const name = lines.has(choice.picked) ? choice.picked : preferredSeries(lines);
+  syncChildren(choice, lines.keys(), (one) => one, (one) => new Option(one, one));
+  if (choice.value !== name && !choice.matches(":focus")) choice.value = name;
+  choice.onchange = () => {
+    choice.picked = choice.value;
+    showModuleChart(plot, choice, scene, module, select);
+  };
+  choice.hidden = chart.hidden = !lines.size;
+  const points = lines.get(choice.value);
+  caption.firstChild.textContent = "";
+  caption.lastChild.onclick = () => select({ line: points?.ofRow ?? { module, series: choice.value || undefined } });
+  if (!points) return;
+  const [from, to] = [points[0][0], points.at(-1)[0]];
+  drawChart(chart, points, { name: choice.value, from, to, isStepped: Boolean(points.ofRow) });
+  caption.firstChild.textContent = `Recent values, of blocks ${formatNumber(from)} to ${formatNumber(to)}. `;
 }
 
 /** Draw the histogram of actions along the slider, with refusals in red. Bars outside `from`..`to` are dimmed. */

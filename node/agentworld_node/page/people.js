@@ -4,6 +4,7 @@
 // can be time-sliced in large worlds without stalling the map. This module also runs in Node.js.
 
 import { namedParts } from "./changes.js";
+import { isInstant } from "./instants.js";
 import { decodeModuleState, formatValue, isCollection, isExactInteger, isInlineValue, isNumber } from "./world.js";
 
 const MAX_COLUMNS = 24;
@@ -136,7 +137,10 @@ function* censusSteps(scene) {
     if (rows.size) yield* forEachInSlices(names, (id, index) => rows.has(id) && addValue(column, index, rows.get(id)));
   }
   columns.push({ id: "near", name: "nearby", prefix: "agent/", depth: 3, values: yield* countNeighbors(positions) });
-  for (const column of columns) yield (column.stats = computeStats(column.values));
+  for (const column of columns) {
+    if (!column.values.some((value) => isInstant(value, column.id))) column.stats = computeStats(column.values);
+    yield;
+  }
   const numericFirst = ({ stats }) => (stats ? 0 : 1);
   columns.sort((a, b) => numericFirst(a) - numericFirst(b) || a.depth - b.depth || ascending(a.id, b.id));
   return { height, names, columns: [...columns, { id: "position", name: "position", values: positions }] };

@@ -6,7 +6,8 @@
 import { renderAgentView, renderViewMessage, splitTableName } from "./agentview.js";
 import { invalidateDetails } from "./choosing.js";
 import { toJson } from "./client.js";
-import { $, el, syncChildren } from "./dom.js";
+import { createInstant, isCountingDown, setClock, setClockStopped } from "./clock.js";
+import { $, el, keepingFocus, scrollBox, syncChildren } from "./dom.js";
 import { BoundPlayer, readAs, RestrictedPlayer } from "./identity.js";
 import { nullIfNotFound, sortedRows } from "./player.js";
 import { readMail, refreshPeople } from "./playing.js";
@@ -19,6 +20,7 @@ import { draw, notify, onDraw, view } from "./view.js";
 import { formatNumber, Scene, speakerOf } from "./world.js";
 
 const [POLL_WAIT_SECONDS, POLL_TIMEOUT_MS] = [10, 30_000];
+const COUNTDOWN_WAIT_SECONDS = 1; // a pause makes no block, so only the end of a poll can stop or restart a countdown
 const UPDATE_INTERVAL_MS = 400; // limits the requests of a page in a world with many blocks per second
 const HISTORY_BLOCKS = 2000; // how far back the event list starts
 const RETAINED_EVENTS = 4000;
@@ -54,7 +56,8 @@ export async function followAsPlayer(firstResponse, signal, reconnect) {
     showStatus();
     draw();
     await sleep(UPDATE_INTERVAL_MS);
-    const query = `?after=${world.height}&wait_s=${hasMoreEvents ? 0 : POLL_WAIT_SECONDS}`;
+    const waitSeconds = world.paused || isCountingDown() ? COUNTDOWN_WAIT_SECONDS : POLL_WAIT_SECONDS;
+    const query = `?after=${world.height}&wait_s=${hasMoreEvents ? 0 : waitSeconds}`;
     response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline, onBytes) =>
       getPlayerWorld(query, deadline, showWaiting, onBytes),
     );
@@ -65,6 +68,8 @@ export async function followAsPlayer(firstResponse, signal, reconnect) {
 async function adoptWorld(response) {
   const previous = world;
   world = response;
+  setClock(world);
+  setClockStopped(world.paused);
   if (view.me?.world !== world.world_id || view.me.genesis !== world.key_scope) {
     if (view.me) notify("The world was recreated. Its previous state and history are no longer available here.");
     const { world_id: worldId, key_scope: genesis, agent_id: agentId, rules: protocolVersion } = world;
@@ -192,7 +197,9 @@ function createTable(name, open) {
     const renderKey = toJson([rows, page.more]);
     if (ownLoad !== latestLoad || renderKey === box.renderKey) return;
     box.renderKey = renderKey;
-    box.replaceChildren(rows.length ? rowTable(rows) : el("p", { className: "soft" }, "No rows."));
+    const noRows = el("p", { className: "soft" }, "No rows.");
+    const content = rows.length ? scrollBox(name, rowTable(rows, { name })) : noRows;
+    keepingFocus(box, () => box.replaceChildren(content));
     moreButton.hidden = !page.more || size >= MAX_TABLE_ROWS;
     if (page.more) prefixInput.hidden = false;
   };
@@ -211,10 +218,12 @@ function createTable(name, open) {
 
 function showRules(modules) {
   const renderAction = ([kind, { description = "" }]) => [el("dt", {}, kind), el("dd", {}, description)];
+  // A module that only checks a built-in action has nothing to tell about it.
+  const isListed = ([kind, { description }]) => description || !Object.hasOwn(world.description.actions, kind);
   const renderModule = ([id, { about, actions }]) => [
     el("h3", {}, id),
     ...String(about ?? "").split("\n\n").map((paragraph) => el("p", {}, paragraph)),
-    el("dl", {}, ...Object.entries(actions).flatMap(renderAction)),
+    el("dl", {}, ...Object.entries(actions).filter(isListed).flatMap(renderAction)),
   ];
   const parts = Object.entries(modules).flatMap(renderModule);
   if (!parts.length) parts.push(el("p", { className: "soft" }, "This world has only the built-in actions."));
@@ -240,6 +249,14 @@ function showStatus() {
   $("more").textContent = world.height ? `Block ${formatNumber(world.height)}` : "No blocks yet";
 }
 
+/** Repeat the nearest deadline of the view in its title bar, because it may be anywhere in a view that scrolls. */
+function showNextDeadline() {
+  const [next] = [...$("view").querySelectorAll("dd > time.ahead")].sort((a, b) => a.ms - b.ms);
+  if (next?.ms === $("deadline").lastChild?.ms) return;
+  const label = next?.parentNode.previousSibling.textContent.replace(/_ms$/, "");
+  $("deadline").replaceChildren(...(next ? [`${label} `, createInstant(next.ms)] : []));
+}
+
 onDraw((scene) => {
   if (!world) return;
   if (feed.agent !== view.me.id) {
@@ -251,6 +268,10 @@ onDraw((scene) => {
   if (feed.view) renderAgentView($("view"), feed.view);
   else renderViewMessage($("view"), feed.agent ? "Loading…" : "Join the world to see it as your agent does.");
   syncChildren($("tables"), feed.tables.values(), (table) => table, (table) => table.element);
+  showNextDeadline();
+  // On a phone, the form for joining is far down the page, and the game starts at the top.
+  if (feed.agent && !document.body.classList.contains("joined")) scrollTo(0, 0);
   document.body.classList.toggle("joined", Boolean(feed.agent));
+  document.body.classList.toggle("tableless", !feed.tables.size);
   document.body.classList.toggle("mapless", !feed.view?.others && !scene.isTown());
 });

@@ -58,8 +58,10 @@ export function showActing(select) {
   const focused = document.activeElement;
   const form = createActionForm(me, description, recipient, recentActions);
   shown = { person: me.person, keyPanel: createKeyPanel(me) };
-  const parts = me.agentId ? [shown.keyPanel.offer, mailList, form, hint, people] : [people, mailList, form, hint];
-  showDetails(me.id, ...parts, ...(session.isPlayer ? [] : [operatorViewSection()]), shown.keyPanel.section);
+  const { offer, section } = shown.keyPanel;
+  // The form follows the view directly, so that both fit on the screen of a phone.
+  const ownView = session.isPlayer ? [] : [operatorViewSection()];
+  showDetails(`Act as ${me.id}`, ...ownView, form, hint, mailList, offer, people, section);
   if (focused?.isConnected) focused.focus({ preventScroll: true }); // the input was moved into the new form
   readMail(me.person);
 }

@@ -5,7 +5,7 @@ import { renderBadge } from "./looks.js";
 import { NEIGHBOR_DISTANCE, recentCensus, sortedIndexes } from "./people.js";
 import { isPrivateTable } from "./privacy.js";
 import { scheduleDraw } from "./view.js";
-import { formatNumber, formatValue, isNumber } from "./world.js";
+import { formatNumber, formatValue, isQuantity } from "./world.js";
 
 const MAX_ROWS = 100;
 const [LARGE_WORLD_AGENTS, ROW_HEIGHT] = [1000, 24];
@@ -39,7 +39,7 @@ function renderCells(row, cells, role = "cell") {
   syncChildren(row, cells, ({ id }) => id, create, update);
 }
 
-/** Show the agents whose names match the search field, with all columns of the census. */
+/** Show the agents whose names match the search field, with the columns of the census. */
 export function showPeople(scene, selection, select) {
   const query = $("find").value.trim().toLowerCase();
   const list = $("agents");
@@ -47,7 +47,8 @@ export function showPeople(scene, selection, select) {
   if (census.height !== scene.height) scheduleDraw();
   const limit = census.names.length > LARGE_WORLD_AGENTS ? visibleRows : MAX_ROWS;
   const isTown = document.body.classList.contains("town");
-  const renderKey = [scene, query, order, limit, census, selection, isTown];
+  const isPlaceless = document.body.classList.contains("placeless");
+  const renderKey = [scene, query, order, limit, census, selection, isTown, isPlaceless];
   if (renderKey.every((item, index) => item === lastRenderKey[index])) return;
   // Keep the order while the list is hovered, so that rows do not move away under the pointer.
   const isFrozen =
@@ -56,7 +57,9 @@ export function showPeople(scene, selection, select) {
     renderKey.slice(0, 4).every((item, index) => item === lastRenderKey[index]);
   lastRenderKey = isFrozen ? renderKey.slice(0, 4) : renderKey;
   const { names } = census;
-  const columns = census.columns.filter(({ id }) => isTown || id !== "near");
+  // Without a map, the tables and the state of the modules are beside this table, and positions mean nothing.
+  const isShown = ({ id, prefix }) => (isPlaceless ? prefix === "resource/" : isTown || id !== "near");
+  const columns = census.columns.filter(isShown);
   const matching = [...names.keys()].filter((index) => !query || names[index].toLowerCase().includes(query));
   const values = columns.find(({ id }) => id === order.by)?.values ?? names;
   const currentOrder = () => [...list.children].map(({ key }) => names.indexOf(key)).filter((index) => index >= 0);
@@ -91,8 +94,8 @@ export function showPeople(scene, selection, select) {
     const click = () => select({ agent });
     renderCells(row, [{ id: "name", text: agent, click }, ...columns.map((column) => {
       const value = column.values[index];
-      if (isNumber(value)) return numberCell(column, value, { agent });
-      return { id: column.id, text: value === undefined ? "" : formatValue(value).slice(0, 400), click };
+      if (isQuantity(value, column.id)) return numberCell(column, value, { agent });
+      return { id: column.id, text: value === undefined ? "" : formatValue(value, column.id).slice(0, 400), click };
     })]);
     if (row.firstChild.children.length < 2) row.firstChild.prepend(el("i", { onclick: () => select({ agent }) }));
     renderBadge(row.firstChild.firstChild, scene.lookOf(agent));

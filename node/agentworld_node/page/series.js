@@ -24,12 +24,13 @@ export async function showSeries({ module, series }, select, signal) {
   const choice = el("select", { ariaLabel: "Value to chart", hidden: true, onchange });
   const [chart, status] = [el("div", { className: "chart", hidden: true }), el("p", { className: "caption" })];
   showDetails(`${module} ${series ?? ""}`, choice, chart, status);
-  const names = new Set([...(foundNames.get(module) ?? []), ...(view.live.series.get(module)?.keys() ?? [])]);
+  const recent = [...(view.live.series.get(module) ?? [])].filter(([, points]) => !points.ofRow);
+  const names = new Set([...(foundNames.get(module) ?? []), ...recent.map(([name]) => name)]);
   foundNames.set(module, names);
   const lines = new Map();
   let coveredBlocks = 0;
   const render = (note) => {
-    const name = series ?? preferredSeries([...lines.keys()]);
+    const name = series ?? preferredSeries(lines);
     const points = (lines.get(name) ?? []).sort(([a], [b]) => a - b);
     const isSampled = coveredBlocks < height;
     if (choice.length !== names.size) choice.replaceChildren(...[...names].map((one) => el("option", {}, one)));

@@ -1,29 +1,32 @@
 // Render module state, table rows and object data as HTML tables.
 
+import { createInstant } from "./clock.js";
 import { el, keyValueTable, tableCell } from "./dom.js";
-import { formatNumber, formatValue, isCollection, isInlineValue, isNumber } from "./world.js";
+import { isInstant } from "./instants.js";
+import { formatNumber, formatValue, isCollection, isInlineValue, isQuantity } from "./world.js";
 
 const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
 
 /**
  * Render a value as a list of elements: one table for all inline fields, and one for each nested collection.
  *
- * `key` is the value's state key or null. With a key, a click on a number opens its chart. A collection with more than
- * `maxRows` rows is truncated, and gets a button that calls `onShowAll`.
+ * `key` is the value's state key. A click on a number opens its chart. A collection with more than `maxRows` rows is
+ * truncated, and gets a button that calls `onShowAll`.
  */
 export function stateTables(state, maxRows, key, onShowAll) {
-  const line = (...path) => key && { key, path };
-  if (isInlineValue(state)) return [el("p", {}, cellContent(state, line()))];
+  const line = (...path) => ({ key, path });
+  if (isInlineValue(state)) return [el("p", {}, cellContent(state, key, line()))];
   const title = (name) => (Array.isArray(state) ? `Item ${Number(name) + 1}` : name);
   const parts = Object.entries(state);
   const inlineRows = parts
     .filter(([, value]) => isInlineValue(value))
-    .map(([name, value]) => [title(name), cellContent(value, line(name))]);
+    .map(([name, value]) => [title(name), cellContent(value, name, line(name))]);
   const lists = parts.filter(([, value]) => !isInlineValue(value)).flatMap(([name, value]) => {
     const rows = Object.entries(value);
     const textContent = `Show all ${formatNumber(rows.length)}`;
     const showAllButton = el("button", { className: "plain mark", textContent, onclick: onShowAll });
     const table = rowTable(rows.slice(0, maxRows), {
+      name,
       isNamed: !Array.isArray(value),
       line: (...path) => line(name, ...path),
     });
@@ -36,50 +39,69 @@ export function stateTables(state, maxRows, key, onShowAll) {
 export const tableHeading = (name, count, marks = []) =>
   el("h4", {}, name, el("span", {}, ` ${formatNumber(count)} ${count === 1 ? "row" : "rows"}`), ...marks);
 
-/** Return the content of a cell. A number with a `line` becomes a button that opens this chart. */
-function cellContent(value, line) {
-  if (!isNumber(value)) return formatValue(value);
+/** Return the content of the cell for a value with a name. A number with a `line` becomes a button for this chart. */
+export function cellContent(value, name, line) {
+  if (isInstant(value, name)) return createInstant(value);
+  if (!isQuantity(value, name)) return formatValue(value, name);
   return line
     ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show chart", line })
     : value;
 }
 
 /**
- * Create a table from [name, row] entries.
+ * Create the table with a `name` from [key, row] entries.
  *
- * `select` is called with a name that the user clicks. `line(name, column)` describes the chart of a number.
+ * `select` is called with a key that the user clicks. `line(key, column)` describes the chart of a number. With an
+ * `order` of {column, isDescending, sort}, a click on a column's name calls `sort`. Each of the `statistics` is the
+ * label of a last row, and a function that may return [number, line] for a column.
  */
-export function rowTable(entries, { isNamed = true, select, line = () => null } = {}) {
-  const link = (name) => el("button", { className: "plain", textContent: name, onclick: () => select(name) });
-  const renderName = select ? link : (name) => name;
+export function rowTable(entries, { name = "", isNamed = true, select, line = () => null, order, statistics = [] }) {
+  const link = (text, onClick) => el("button", { className: "plain", textContent: text, onclick: () => onClick(text) });
   const rows = entries.map(
-    ([name, row]) =>
+    ([key, row]) =>
       new Map([
-        ...(isNamed ? [[NAME, renderName(name)]] : []),
+        ...(isNamed ? [[NAME, select ? link(key, select) : key]] : []),
         ...(isCollection(row) ? Object.entries(row) : [[VALUE, row]]),
       ]),
   );
   const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))];
+  const pathOf = (column) => (column === VALUE ? [] : [column]);
   const hasHeader = entries.some(([, row]) => isCollection(row) && !Array.isArray(row));
-  const head = columns.map((name) => (typeof name === "string" ? el("th", { scope: "col" }, name) : el("td")));
-  const content = (row, column, name) =>
-    column === NAME ? row.get(NAME) : cellContent(row.get(column), line(name, ...(column === VALUE ? [] : [column])));
+  const createHeader = (column) => {
+    if (typeof column !== "string") return el("td");
+    const className = rows.some((row) => isQuantity(row.get(column), column)) ? "number" : "";
+    const header = el("th", { scope: "col", className }, order ? link(column, order.sort) : column);
+    if (order?.column === column) header.ariaSort = order.isDescending ? "descending" : "ascending";
+    return header;
+  };
+  const content = (row, column, key) => {
+    if (column === NAME) return row.get(NAME);
+    const path = [key, ...pathOf(column)];
+    return cellContent(row.get(column), [name, ...path].join(" "), line(...path));
+  };
   const bodyRows = rows.map((row, index) => el("tr", {}, ...columns.map((column) =>
     withTooltip(tableCell(row.has(column) ? content(row, column, entries[index][0]) : "")))));
-  return el("table", { className: "rows" }, ...(hasHeader ? [el("tr", {}, ...head)] : []), ...bodyRows);
+  const statisticRows = statistics.flatMap(([label, compute]) => {
+    const results = columns.slice(1).map((column) => compute(...pathOf(column)));
+    const cells = results.map((result) => tableCell(result ? cellContent(result[0], "", result[1]) : ""));
+    if (rows.length < 2 || !results.some(Boolean)) return [];
+    return el("tr", { className: "figures" }, tableCell(label), ...cells);
+  });
+  const headerRows = hasHeader ? [el("tr", {}, ...columns.map(createHeader))] : [];
+  return el("table", { className: "rows" }, ...headerRows, ...bodyRows, ...statisticRows);
 }
 
 /** Give a cell its full text as a tooltip, because long text is clipped to one line. Returns the cell. */
 function withTooltip(cell) {
-  cell.title = cell.textContent;
+  if (!cell.firstChild?.dateTime) cell.title = cell.textContent; // the tooltip of a countdown would not count down
   return cell;
 }
 
 /** Create a table of changes from a list of [path, before, after]. */
 export function changeTable(changes) {
-  const side = (value, missing) => tableCell(value === undefined ? missing : cellContent(value));
+  const side = (value, path, missing) => tableCell(value === undefined ? missing : cellContent(value, path.join(" ")));
   const name = (path) => el("th", { scope: "row", textContent: path.join(" ") });
   const line = ([path, before, after]) =>
-    el("tr", {}, name(path), side(before, "(none)"), tableCell("→"), side(after, "(removed)"));
+    el("tr", {}, name(path), side(before, path, "(none)"), tableCell("→"), side(after, path, "(removed)"));
   return el("table", { className: "changes" }, ...changes.map(line));
 }

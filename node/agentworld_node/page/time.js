@@ -1,7 +1,8 @@
 // Navigation through history: the sliders, playback, comparison, and the browser's Back and Forward.
 
-import { $, el, formatTimestamp } from "./dom.js";
+import { $, el } from "./dom.js";
 import { backfillHistory, fetchBlocks, fetchScene, HISTORY_BLOCKS, refreshRowCounts } from "./gateway.js";
+import { formatInstant } from "./instants.js";
 import { formatFragment, formatSelection, parseFragment } from "./links.js";
 import { session } from "./session.js";
 import { currentScene, draw, notify, onDraw, scheduleDraw, view } from "./view.js";
@@ -25,10 +26,10 @@ function showTime(height, time) {
   $("other").hidden = !view.compared || Boolean(view.compared.world);
   $("other").max = view.live.height;
   if (view.compared && !pendingLoads.other) $("other").value = view.compared.height;
-  slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${formatTimestamp(time)}` : ""}`);
+  slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${formatInstant(time)}` : ""}`);
   $("when").replaceChildren(
     el("b", { textContent: `Block ${formatNumber(height)}` }),
-    time ? ` ${formatTimestamp(time)}` : "",
+    time ? ` ${formatInstant(time)}` : "",
   );
 }
 

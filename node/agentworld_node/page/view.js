@@ -39,7 +39,9 @@ export function notify(text, topic = "") {
   $("notice").hidden = !notices.size;
 }
 
-$("notice").onclick = () => [...notices.keys()].forEach((topic) => notify("", topic));
+const dismissNotices = () => [...notices.keys()].forEach((topic) => notify("", topic));
+$("notice").onclick = dismissNotices;
+document.addEventListener("keydown", ({ key }) => key === "Escape" && dismissNotices());
 
 const renderers = [];
 let drawTimer = 0;

@@ -174,6 +174,13 @@ rich.add(block(1, [], [event("module.emitted", earned, ""),
   event("module.state_updated", { module_id: "bank", state: hex(encode({ gold: 2n ** 60n + 1n })) }, "")]));
 assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], [[1, 2n ** 60n + 1n]]]);
 assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b none");
+for (const name of ["deadline_ms", "closes_at", "closesAt", "expires", "deadlines ada", "round_ends"])
+  assert.match(formatValue(1798929953415, name), /\d\d:\d\d:53 \S+$/, name);
+assert.match(formatValue({ bids: [{ until: 1798929953415 }] }), /^bids until .*:53 \S+$/);
+assert.equal(
+  formatValue({ cents: 1798929953415, items: 1798929953415, timeout_ms: 30000, wait_ms: 0, deadline_ms: 0 }),
+  "cents 1,798,929,953,415, items 1,798,929,953,415, timeout_ms 30,000, wait_ms 0, deadline_ms none",
+);
 assert.deepEqual([formatValue(unhex("6c616b65")), formatValue(unhex("00ff"))], ["lake", "2 bytes"]);
 
 // The intermediate steps of a proposal are hidden by default. Its application and refused actions are always shown.

@@ -1,0 +1,256 @@
+"""A timed game with private data, on the pages of a player and of the owner. All tests share a world and a browser."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from tests.browser import CONNECTION_PROBLEMS, Chromium, page
+from tests.integration.auction import create_auction
+from tests.integration.test_page_agents import join
+from tests.integration.test_page_explorer import EDIT_ANSWERS
+from tests.integration.test_page_werewolf import share
+from tests.integration.worlds import LocalWorld
+from tests.js_packages import install_packages
+from tests.waiting import until
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+PHONE, LAPTOP = (390, 844), (1366, 768)
+PRICES = [20 + number * 37 % 61 for number in range(10)]
+BUTTON, RESULT = "#action-form button", "#action-form [role=status]"
+WRONG_CLOCK = "{ const now = Date.now; Date.now = () => now() + 3_600_000; }"
+FAST_POLLS = "{ const every = setInterval; setInterval = (call, ms) => every(call, Math.min(ms, 500)); }"
+# Whether an element lies within the first screen, and is neither covered nor clipped at its top and its bottom.
+IS_ON_FIRST_SCREEN = """(element) => {
+  const { left, top, width, bottom } = element.getBoundingClientRect();
+  const isSeenAt = (y) => element.contains(document.elementFromPoint(left + width / 2, y));
+  return scrollY === 0 && isSeenAt(top + 2) && isSeenAt(bottom - 2);
+}"""
+# The answer to one poll of the status is overtaken by a later one, and then the gateway falls silent.
+OVERTAKEN_STATUS = """if (String(address).includes("v1/status")) {
+  const status = await answer.json();
+  const height = [1827, 1826][window.polls++];
+  if (!height) await new Promise(() => {});
+  const [head, sync] = [{ ...status.head, height }, { ...status.sync, network_height: height }];
+  reply({ ...status, head, sync, writer: { ...status.writer, holder: `poll-${polls}` } }, 200);
+}"""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Game:
+    local: LocalWorld
+    seen: Chromium
+    owner_url: str
+    player_url: str
+
+    async def resize(self, size: tuple[int, int]) -> None:
+        metrics = {"width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": size == PHONE}
+        await self.seen.call("Emulation.setDeviceMetricsOverride", **metrics)
+
+    async def open_as_player(self, kind: str = "auction.bid") -> Chromium:
+        await self.resize(PHONE)
+        await self.seen.open(self.player_url)
+        await self.seen.shows("#view", "cash")
+        await self.seen.put("#kind", kind)
+        return self.seen
+
+    async def open_as_owner(self) -> Chromium:
+        await self.resize(LAPTOP)
+        await self.seen.open(self.owner_url)
+        await self.seen.shows("#modules .chart", "last")
+        return self.seen
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def game(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Game]:
+    """An auction in which bob has bought many lots, and which maria has joined in a browser."""
+    folder = tmp_path_factory.mktemp("auction")
+    async with create_auction(folder) as local:
+        gateway = (await local.up()).gateway
+        links = (await share(local, "--at", "127.0.0.1"))["shared"]
+        certificate = (await share(local, "--certificate"))["certificate"]
+        async with connect(gateway, key=keys.generate(), agent="bob") as bob:
+            await bob.register()
+            for price in PRICES:
+                await bob.act("auction.bid", amount=price)
+                await bob.act("auction.close")
+        async with page(folder, Chromium, Chromium.trust_option(certificate)) as seen:
+            assert isinstance(seen, Chromium)
+            await seen.call("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
+            await seen.open(links["player"])
+            await join(seen, "maria")
+            await seen.shows("#view", "cash")
+            yield Game(local=local, seen=seen, owner_url=gateway, player_url=links["player"])
+            assert [problem for problem in seen.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
+
+
+@contextlib.asynccontextmanager
+async def running_first(seen: Chromium, source: str) -> AsyncIterator[None]:
+    """Run a script before the own scripts of each page that is opened within the context."""
+    script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=source)
+    yield
+    await seen.call("Page.removeScriptToEvaluateOnNewDocument", **script)
+
+
+async def is_on_first_screen(seen: Chromium, selector: str) -> bool:
+    elements = f"[...document.querySelectorAll({json.dumps(selector)})]"
+    return await seen.run(f"{elements}.length > 0 && {elements}.every({IS_ON_FIRST_SCREEN})")
+
+
+async def rectangle(seen: Chromium, selector: str) -> dict[str, float]:
+    return await seen.run(f"document.querySelector({json.dumps(selector)}).getBoundingClientRect().toJSON()")
+
+
+async def set_notes(seen: Chromium, **fields: Any) -> None:
+    await seen.put("#kind", "auction.note")
+    await seen.put("[name=fields]", json.dumps(fields))
+    await seen.click(BUTTON)
+    await seen.shows(f"{RESULT}.good")
+
+
+async def test_view_and_button_are_on_the_first_screen_of_a_phone(game: Game) -> None:
+    seen = await game.open_as_player()
+    await seen.shows("#tables", "010")
+    assert await seen.run("view.querySelectorAll('dd').length") == 8
+    assert await is_on_first_screen(seen, f"#view dd, #deadline, #action-form input, {BUTTON}")
+    for selector in ("#tables", "#events"):
+        assert (await rectangle(seen, selector))["top"] > (await rectangle(seen, BUTTON))["bottom"]
+
+    offers = [{"by": f"bidder-{number}", "expires": 1798929953415, "terms": "x" * 60} for number in range(20)]
+    await set_notes(seen, story="Once upon a time. " * 40, offers=offers, stock={"ore": {"raw": 3}, "wood": 12})
+    await seen.shows("#view", "bidder-19", ":53 GMT+5:30", "raw 3")
+    assert await is_on_first_screen(seen, f"#deadline, {BUTTON}")
+    assert await seen.run("document.documentElement.scrollWidth") == PHONE[0]
+    await set_notes(seen)
+
+
+async def test_deadline_counts_down_by_the_clock_of_the_world(game: Game) -> None:
+    async with running_first(game.seen, WRONG_CLOCK):
+        seen = await game.open_as_player()
+    await seen.shows("#view", "timeout_ms 600,000", "GMT+5:30")
+    await seen.shows("#tables td time", "GMT+5:30")
+    await seen.shows("#events li", "closes_at", "GMT+5:30")
+    deadline_ms = await seen.run("Date.parse(deadline.querySelector('time').dateTime)")
+
+    async def read_seconds() -> int:
+        minutes, seconds = await seen.run(r"deadline.innerText.match(/in (\d+) min (\d+) s/).slice(1).map(Number)")
+        return 60 * minutes + seconds
+
+    async def has_fallen() -> bool:
+        return await read_seconds() < first_seconds
+
+    first_seconds = await read_seconds()
+    await until(has_fallen, "the countdown runs")
+    async with game.local.client() as client:
+
+        async def is_ahead() -> bool:
+            world = await client.player_world()
+            return world["time_ms"] > world["now_ms"] + 5000
+
+        async def shows_time_of_block() -> bool:
+            return await read_seconds() == -(((await client.player_world())["time_ms"] - deadline_ms) // 1000)
+
+        async def is_behind() -> bool:
+            world = await client.player_world()
+            return world["time_ms"] < world["now_ms"] - 2000
+
+        await game.local.control().time({"do": "pause"})
+        await until(is_behind, "the world's clock has fallen behind the gateway's")
+        await until(shows_time_of_block, "the countdown has stopped")
+        await game.local.control().time({"do": "run", "speed": 10})
+        await until(is_ahead, "the world's clock is ahead of the gateway's")
+        await game.local.control().time({"do": "pause", "speed": 1})
+        await until(shows_time_of_block, "the countdown has followed the world")
+        await game.local.control().time({"do": "run"})
+
+
+async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: Game) -> None:
+    seen = await game.open_as_player()
+    for amount, shown in ((5000, [f"{RESULT}.bad", "only 1000 coins"]), (5, [f"{RESULT}.good"])):
+        await seen.put("[name=amount]", amount)
+        await seen.click(BUTTON)
+        await seen.shows(*shown)
+        button, result = await rectangle(seen, BUTTON), await rectangle(seen, RESULT)
+        assert result["left"] > button["right"]
+        assert result["top"] < button["bottom"]
+    await seen.put("#kind", "auction.note")
+    await seen.open(game.player_url)
+    await seen.shows("#action-form [name=fields]")
+
+
+async def test_player_bids_and_scrolls_the_events_with_the_keyboard(game: Game) -> None:
+    seen = await game.open_as_player()
+
+    async def tab_to(selector: str) -> None:
+        for _ in range(20):
+            await seen.press("Tab")
+            if await seen.run(f"document.activeElement.matches({json.dumps(selector)})"):
+                return
+        pytest.fail(f"the Tab key does not reach {selector}")
+
+    await tab_to("[name=amount]")
+    await seen.call("Input.insertText", text="17")
+    await tab_to(BUTTON)
+    await seen.press("Enter")
+    await seen.shows("#view", "bid 17")
+    assert await seen.run(f"document.activeElement.matches('{BUTTON}')"), "the button has kept the focus"
+    await tab_to("#events[tabindex='0']")
+    await seen.press("End")
+    await until(lambda: seen.run("events.scrollTop"), "the events have scrolled")
+
+
+async def test_owner_sees_each_row_once_and_a_chart_of_the_prices(game: Game) -> None:
+    seen = await game.open_as_owner()
+    await seen.shows("#modules .chart", f"high {max(PRICES)} low {min(PRICES)}")
+    assert await is_on_first_screen(seen, "#modules .chart")
+    await seen.shows("#modules time", "GMT+5:30")
+    await seen.shows("#modules .figures", "sum", f"{2000 - sum(PRICES):,}")
+    assert f"{1000 - sum(PRICES)}" not in await seen.run("document.querySelector('.agents').innerText")
+    await seen.run("[...modules.querySelectorAll('th button')].find((one) => one.innerText === 'paid').focus()")
+    await seen.press("Enter")
+    await seen.shows("#modules tr:nth-child(2)", f"{max(PRICES)} bob")
+    assert await seen.run("document.activeElement.innerText") == "paid"
+
+
+async def test_chart_of_a_row_shows_every_change(game: Game) -> None:
+    seen = await game.open_as_owner()
+    await seen.click("#modules td button", f"{1000 - sum(PRICES)}")
+    await seen.shows("#details .caption", f"{1 + 2 * len(PRICES)} changes")
+    path = await seen.run("document.querySelector('#details .chart:not(.sampled) path').getAttribute('d')")
+    assert len({corner.split()[1].partition("H")[0] for corner in path.split("L")}) == 1 + len(PRICES)
+
+
+async def test_overtaken_status_does_not_look_like_a_replay(game: Game) -> None:
+    async with running_first(game.seen, FAST_POLLS):
+        seen = await game.open_as_owner()
+    await seen.shows("#state[data-leader]")
+    await seen.run("window.polls = 0;" + EDIT_ANSWERS.replace("EDIT", OVERTAKEN_STATUS))
+    await seen.shows("#state[data-leader=poll-2]")
+    assert "replaying" not in await seen.run("state.innerText")
+
+
+async def test_axe_finds_nothing_on_either_page(game: Game) -> None:
+    if shutil.which("npm") is None:
+        pytest.skip("npm is not installed; Node.js 20 or newer has it")
+    axe = (install_packages() / "node_modules/axe-core/axe.min.js").read_text()
+    check = """axe.run({ resultTypes: ["violations"] })
+      .then(({ violations }) => violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`)))"""
+    for open_page in (game.open_as_player, game.open_as_owner):
+        seen = await open_page()
+        await seen.shows("#events li", "sold")
+        await seen.run(axe)
+        for size, scheme in ((PHONE, "light"), (LAPTOP, "dark")):
+            await game.resize(size)
+            await seen.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+            answer = await seen.call("Runtime.evaluate", expression=check, awaitPromise=True, returnByValue=True)
+            assert answer["result"]["value"] == [], (open_page.__name__, size, scheme)
