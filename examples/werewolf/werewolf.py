@@ -14,14 +14,15 @@ The village wins when all werewolves are eliminated. The werewolves win when the
 
 from typing import Annotated
 
-from agentworld import choice, emit, every_beat, on, on_event, refuse, rows, shuffle, start, view
+from agentworld import choice, emit, on, on_event, refuse, rows, shuffle, start, view
 
 PLAYERS = 7
 WEREWOLVES = 2
 PHASE_BEATS = 120
 WARNING_BEATS = 20
+BEAT_MS = 1000
 
-start({"phase": "joining", "round": 0, "beats_left": 0, "living": [], "revealed": {}, "winner": None})
+start({"phase": "joining", "round": 0, "deadline_ms": None, "living": [], "revealed": {}, "winner": None})
 roles = rows("roles", private=True)
 choices = rows("choices", private=True)
 inspected = rows("inspected", private=True)
@@ -33,9 +34,9 @@ Text = Annotated[str, range(1, 501)]
 def see(game, agent):
     """Return the public facts of the game, and the secrets that the agent's role knows."""
     role = roles.get(agent)
-    observation = {**game, "my_role": role, "my_choice": choices.get(agent)}
-    # A countdown would change the view at every beat, and so end every wait of a language model.
-    observation["time_is_short"] = 0 < observation.pop("beats_left") <= WARNING_BEATS
+    # The page counts down to the deadline. A countdown here would change the view at every beat, and so end every wait
+    # of a language model. A model has no clock, and gets one warning instead.
+    observation = {"time_is_short": False, **game, "my_role": role, "my_choice": choices.get(agent)}
     if role == "werewolf":
         observation["werewolves"] = players_with("werewolf")
     if role == "seer":
@@ -54,7 +55,7 @@ def join(game, action):
         shuffle(deck)
         for player in game["living"]:
             roles[player] = deck.pop()
-        begin(game, "night")
+        begin(game, "night", action.time_ms)
 
 
 @on("werewolf.choose")
@@ -69,7 +70,7 @@ def choose(game, action, player: Annotated[str, "a living player"]):
     # Villagers choose at night too, without effect. Otherwise the players who act at night would give their roles away.
     choices[action.actor] = player
     if len(choices) == len(game["living"]):
-        end_phase(game)
+        end_phase(game, action.time_ms)
 
 
 @on("werewolf.say")
@@ -88,13 +89,14 @@ def whisper(game, action, text: Text):
     emit("werewolf.whispered", to=players_with("werewolf"), agent=action.actor, says=text)
 
 
-@every_beat()
-def count_down(game):
+@on_event("step.beat")
+def check_deadline(game, event):
     """End a phase whose time is up, without the players who have not chosen."""
-    if game["phase"] in ("night", "day"):
-        game["beats_left"] -= 1
-        if not game["beats_left"]:
-            end_phase(game)
+    if game["deadline_ms"]:
+        left_ms = game["deadline_ms"] - event.time_ms
+        game["time_is_short"] = left_ms <= WARNING_BEATS * BEAT_MS
+        if left_ms <= 0:
+            end_phase(game, event.time_ms)
 
 
 @on_event("agent.left")
@@ -110,7 +112,7 @@ def drop_out(game, event):
     # The choices for that player stay, but have no effect. Asking for new ones would reveal who made them.
     choices.pop(player, None)
     if not end_game(game) and len(choices) == len(game["living"]):
-        end_phase(game)
+        end_phase(game, event.time_ms)
 
 
 def check_living(game, agent):
@@ -124,13 +126,14 @@ def players_with(wanted):
     return [player for player, role in roles.items() if role == wanted]
 
 
-def begin(game, phase):
+def begin(game, phase, now_ms):
     """Start a night or a day."""
-    game.update(phase=phase, beats_left=PHASE_BEATS, round=game["round"] + (phase == "night"))
+    game.update(phase=phase, round=game["round"] + (phase == "night"))
+    game.update(deadline_ms=now_ms + PHASE_BEATS * BEAT_MS, time_is_short=False)
     emit("werewolf.phase", phase=phase, round=game["round"])
 
 
-def end_phase(game):
+def end_phase(game, now_ms):
     """Carry out the players' choices, and then start the next phase or end the game."""
     votes = choices.copy()
     choices.clear()
@@ -144,7 +147,7 @@ def end_phase(game):
     if targets := [target for target in votes.values() if target in game["living"]]:
         eliminate(game, targets)
     if not end_game(game):
-        begin(game, "day" if game["phase"] == "night" else "night")
+        begin(game, "day" if game["phase"] == "night" else "night", now_ms)
 
 
 def end_game(game):
@@ -152,7 +155,8 @@ def end_game(game):
     werewolves = sum(roles[player] == "werewolf" for player in game["living"])
     if werewolves and 2 * werewolves < len(game["living"]):
         return False
-    game.update(phase="over", beats_left=0, winner="werewolves" if werewolves else "village", revealed=roles.copy())
+    game.update(phase="over", winner="werewolves" if werewolves else "village", revealed=roles.copy())
+    game.update(deadline_ms=None, time_is_short=False)
     emit("werewolf.over", winner=game["winner"])
     return True
 

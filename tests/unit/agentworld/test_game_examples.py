@@ -205,6 +205,15 @@ def test_a_view_does_not_change_at_every_beat_because_that_would_end_every_wait(
     assert (after["views"], after["rows"]) == (before["views"], before["rows"])
 
 
+def test_a_phase_of_werewolf_ends_at_the_deadline_in_the_view():
+    world = deal(seed=1)
+    deadline_ms = world.view("ada")["views"]["werewolf"]["deadline_ms"]
+    world.step(ms=deadline_ms - world.time_ms - 1000)
+    assert world.module_state("werewolf")["phase"] == "night"
+    world.step(ms=1000)
+    assert world.module_state("werewolf")["phase"] == "day"
+
+
 def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():
     world = deal(seed=1)
     world.step(ms=100_000)
