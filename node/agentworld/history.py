@@ -6,6 +6,7 @@ import datetime
 import json
 import logging
 import os
+import re
 import subprocess
 import tempfile
 from collections.abc import AsyncGenerator, Collection, Generator, Iterator, Mapping
@@ -20,6 +21,7 @@ from agentworld_client.events import EventFilter
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.pending_table import open_table
 from agentworld_client.query.bounds import Bound, Moment, parse_bound
+from agentworld_client.query.ranges import Note, log_note
 from agentworld_client.query.selection import build_filter
 from agentworld_client.util.child_process import agentworld_command
 from agentworld_client.util.clock import format_iso, unix_ms
@@ -28,6 +30,11 @@ from agentworld_core.errors import InvalidField
 __all__ = ["read_history"]
 
 log = logging.getLogger(__name__)
+
+_REMARK = re.compile(r"this copy of the world ends|no matching events")
+"""The lines on the standard error of ``agentworld events`` that are not warnings."""
+_STYLE = re.compile(r"\x1b\[[0-9;]*m")
+"""The colors that the command prints if FORCE_COLOR is set."""
 
 
 def read_history(
@@ -124,6 +131,9 @@ def _read_bucket(kinds: Collection[str], options: Mapping[str, object]) -> Gener
     command = agentworld_command("events", "--output=json", *flags, "--", *kinds)
     with tempfile.TemporaryFile() as rows:
         process = subprocess.run(command, stdout=rows, stderr=subprocess.PIPE, text=True, errors="replace", check=False)  # noqa: S603
-        check_child(process, "events")
+        if process.returncode:
+            check_child(process, "events")
+        for line in _STYLE.sub("", process.stderr).splitlines():
+            log_note(Note(line.removeprefix("warning "), is_warning=not _REMARK.match(line)))
         rows.seek(0)
         yield from map(json.loads, rows)

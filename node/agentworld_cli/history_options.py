@@ -55,6 +55,11 @@ def is_time(text: str) -> bool:
         return error.reason == AMBIGUOUS
 
 
+def is_unix_time(text: str) -> bool:
+    """Return whether an argument is a number such as ``time_ms``. The same digits can be the start of an ID."""
+    return bool(re.fullmatch(r"[0-9]{10,13}", text)) and isinstance(parse_moment(text, ""), Moment)
+
+
 def parse_range(start: str | None, to: str | None) -> tuple[Bound | None, Bound | None]:
     """Parse ``--from`` and ``--to``. Raises InvalidField."""
     bounds = parse_moment(start, "--from", is_end=False), parse_moment(to, "--to")
@@ -67,6 +72,14 @@ async def find_height(source: WorldSource, moment: Moment, field: str, *, is_sta
     with progress_bar("waiting for the gateway's blocks") as advance:
         reader = HistoryReader(source, progress=advance, bound_names=(field, field), tell=print_note)
         return await reader.find_height(moment, is_start=is_start)
+
+
+async def find_heights(source: WorldSource, start: Bound | None, to: Bound | None) -> range:
+    """Return the heights of the blocks from ``--from`` to ``--to``. See ``RangeFinder.find_heights``."""
+    with progress_bar("waiting for the gateway's blocks") as advance:
+        reader = HistoryReader(source, progress=advance, bound_names=BOUND_NAMES, tell=print_note)
+        heights = await reader.find_heights(start, to)
+    return range(max(heights.start, 1), heights.stop)
 
 
 def print_note(note: Note) -> None:

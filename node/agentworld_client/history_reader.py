@@ -21,7 +21,7 @@ from agentworld_client.audit.row_changes import read_initial_rows, read_row_chan
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
 from agentworld_client.event_records import Record
-from agentworld_client.events import Event, EventFilter
+from agentworld_client.events import EVERYTHING, Event, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player import PlayerClient, open_agent_of_token, visible_blocks, visible_page
 from agentworld_client.query.bounds import Bound, Moment
@@ -88,9 +88,7 @@ class HistoryReader(EventReader):
         latest = self.latest_height
         starts_at_head = not self._is_copy and start is None and not isinstance(to, Moment)
         first = max(latest if starts_at_head else heights.start, 1)
-        last: int | None = heights.stop - 1
-        if is_live:
-            last = to if isinstance(to, int) else None
+        last = to if isinstance(to, int) else None
         if first > latest and not self._has_explained_range:
             notice = "no block has been committed yet" if latest == 0 else f"the latest height is {latest}"
             self._tell(Note(f"{notice}; waiting for block {first}" if is_live else notice, is_warning=False))
@@ -98,14 +96,25 @@ class HistoryReader(EventReader):
             notice = f"the command starts at the latest height, {latest}; add {self._start_name} for earlier blocks"
             self._tell(Note(notice, is_warning=False))
         self._check_filter(wanted)
-        if is_live:  # otherwise a mistyped name would wait forever
-            await self.explain_unmatched(wanted, ())
+        # The names are judged after the past blocks, which may have a row that was deleted since, and before the wait,
+        # which a mistyped name would make endless.
+        past = range(first, first if is_live and start is None else heights.stop)
         names = set[str]()
-        async for block in self._read_blocks(wanted, first, last):
-            names.update(Event.from_json(event).name for event in block["events"])
-            yield block
-        if not is_live:
-            await self.explain_unmatched(wanted, names)
+        if past:
+            async for block in self._read_blocks(wanted, first, past[-1]):
+                names.update(Event.from_json(event).name for event in block["events"])
+                yield block
+        await self.explain_unmatched(wanted, names)
+        upcoming = max(first, past.stop)
+        if is_live and (last is None or upcoming <= last):
+            async for block in self._read_blocks(wanted, upcoming, last):
+                yield block
+        elif past and not names and wanted != EVERYTHING:
+            if starts_at_head:
+                notice = f"no matching events in the latest block, {latest}; add {self._start_name} for earlier blocks"
+                self._tell(Note(notice, is_warning=False))
+            else:
+                self._tell_no_match(past)
 
     async def _read_blocks(self, wanted: EventFilter, first: int, last: int | None) -> AsyncIterator[dict[str, Any]]:
         """Yield the matching blocks from ``first`` to ``last``. At a gateway, wait for blocks that do not exist yet."""

@@ -25,7 +25,7 @@ from agentworld_cli.debug.target import FIELD, check_target, replace_time, resol
 from agentworld_cli.debug.terminal import lend_terminal
 from agentworld_cli.dev.target import DEV_WORLDS_DIR
 from agentworld_cli.formats import Output, print_line
-from agentworld_cli.history_options import BOUND_NAMES, find_height, parse_moment
+from agentworld_cli.history_options import find_heights, parse_moment
 from agentworld_cli.local_worlds import (
     default_base_dir,
     project_world,
@@ -42,9 +42,8 @@ from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
 from agentworld_client.query.bounds import Bound, Moment
-from agentworld_client.query.ranges import check_order
 from agentworld_client.short_ids import parse_height
-from agentworld_client.source import WorldSource, is_missing, read_latest_height
+from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.access import PLAYER_ROLE
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.messages import Genesis
@@ -167,12 +166,11 @@ async def _find_range(world: WorldSource, start: Bound | None, to: Bound | None)
     """Return the first and the last height of a range. None stands for the latest height."""
     if not isinstance(start, Moment) and not isinstance(to, Moment):
         return start or 1, to
-    first = await find_height(world, start, "--from", is_start=True) + 1 if isinstance(start, Moment) else start or 1
-    last = await find_height(world, to, "--to") if isinstance(to, Moment) else to
-    if first > (await read_latest_height(world) if last is None else last):
+    heights = await find_heights(world, start, to)
+    if not heights:
         remedy = "choose a longer range; `agentworld follow --from TIME --no-follow` lists the blocks with their times"
-        raise NotFound("the world has no block in this range", field="--from", remedy=remedy)
-    return first, last
+        raise NotFound("there is no block in this range", remedy=remedy)
+    return heights[0], heights[-1]
 
 
 async def _wait_for_blocks(world: WorldSource, call_name: str | None, *, up_to: int | None) -> int:
@@ -239,7 +237,6 @@ def _check_range(
         context.fail("The first block has the height 1.")
     if isinstance(first, int) and isinstance(last, int) and last < first:
         context.fail("--to must not be less than --from.")
-    check_order(first, last, BOUND_NAMES)
     if files and not files[0].suffix and not files[0].exists():
         context.fail("With --from or --to, give only files, and no action or height.")
 

@@ -12,8 +12,9 @@ import typer
 from rich.markup import escape
 
 from agentworld_cli.app import Answer, command, command_group
+from agentworld_cli.debug.target import replace_time
 from agentworld_cli.formats import print_line
-from agentworld_cli.history_options import find_height, is_time, parse_moment, print_note
+from agentworld_cli.history_options import find_height, find_heights, is_time, is_unix_time, parse_moment, print_note
 from agentworld_cli.json_values import HEX, render
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, PlayerKey, SourceOption
 from agentworld_cli.output import console, print_pairs, print_rows, value_text
@@ -68,8 +69,9 @@ async def block(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show a block with its actions and certificate. For a time, show the latest block of that time."""
-    if is_time(block_id):
-        block_id = str(await _find_height(source or gateway, genesis_hash, block_id, field="ID"))
+    if is_time(block_id) or is_unix_time(block_id):
+        async with open_source(source or gateway, genesis_hash=genesis_hash) as world:
+            block_id = await replace_time(world, block_id, field="ID")
     async with _open_inspector(source or gateway, genesis_hash, parse_height(block_id) or 0) as inspector:
         document = await inspector.block(block_id)
 
@@ -267,12 +269,14 @@ async def view(
             agent_id = require_agent_of_token(await identify_world(client), field="ID")
     check_id(agent_id, field="id")
     height = await _find_height(source or gateway, genesis_hash, moment)
-    events_from = await _find_height(source or gateway, genesis_hash, start, is_start=True)
-    is_current = source is None and (height, events_from, genesis_hash) == (None, None, None)
+    events_from = await _find_first_height(source or gateway, genesis_hash, start, last=height)
+    is_current = source is None and (height, start, genesis_hash) == (None, None, None)
     document = await _fetch_own_view(gateway, agent_id, key) if is_current else {}
     if not document:
         async with _open_inspector(source or gateway, genesis_hash, height) as inspector:
             document = await inspector.view(agent_id, new_sandbox(), height=height, events_from=events_from)
+        if start is not None:
+            document.setdefault("events", [])
 
     def print_text() -> None:
         labels = {"views": "view of", "errors": "failed view of", "states": "state of", "rows": "own row in"}
@@ -363,17 +367,24 @@ async def segment(
     return _answer_with_proof(document, print_text)
 
 
-async def _find_height(
-    location: str, genesis_hash: str | None, text: str | None, *, field: str = "--height", is_start: bool = False
-) -> int | None:
-    """Return the height of the state at a height or a time, or the first height of a range that starts there."""
-    field = "--from" if is_start else field
-    bound = parse_moment(text, field, is_end=not is_start)
+async def _find_height(location: str, genesis_hash: str | None, text: str | None) -> int | None:
+    """Return the height of the state at ``--height``, which is a height or a time."""
+    bound = parse_moment(text, "--height")
     if not isinstance(bound, Moment):
-        return max(bound, 1) if is_start and bound is not None else bound
+        return bound
     async with open_source(location, genesis_hash=genesis_hash) as source:
-        height = await find_height(source, bound, field, is_start=is_start)
-    return height + 1 if is_start else height
+        return await find_height(source, bound, "--height")
+
+
+async def _find_first_height(
+    location: str, genesis_hash: str | None, text: str | None, *, last: int | None
+) -> int | None:
+    """Return the height at which ``--from`` starts, or None if it is missing or a time without later blocks."""
+    bound = parse_moment(text, "--from", is_end=False)
+    if not isinstance(bound, Moment):
+        return None if bound is None else max(bound, 1)
+    async with open_source(location, genesis_hash=genesis_hash) as source:
+        return next(iter(await find_heights(source, bound, last)), None)
 
 
 @asynccontextmanager

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_cli.history_options import find_height, is_time, parse_moment
+from agentworld_cli.history_options import find_height, is_time, is_unix_time, parse_moment
 from agentworld_cli.progress import progress_bar
 from agentworld_client.audit.id_search import ACTION, BLOCK, find_id, parse_height_or_id
 from agentworld_client.query.bounds import Moment
@@ -27,9 +27,20 @@ def check_target(text: str) -> str:
 
 async def replace_time(source: WorldSource, text: str, *, field: str = FIELD, is_start: bool = False) -> str:
     """Return the height at a time as text, and any other text unchanged."""
-    if is_time(text) and isinstance(moment := parse_moment(text, field, is_end=not is_start), Moment):
+    means_time = is_time(text) or (is_unix_time(text) and not await _starts_an_id(source, text))
+    if means_time and isinstance(moment := parse_moment(text, field, is_end=not is_start), Moment):
         return str(await find_height(source, moment, field, is_start=is_start))
     return text
+
+
+async def _starts_an_id(source: WorldSource, digits: str) -> bool:
+    try:
+        await resolve_target(source, digits)
+    except AgentWorldError as error:
+        if not is_missing(error):
+            raise
+        return False
+    return True
 
 
 async def resolve_target(source: WorldSource, text: str) -> tuple[str | int, int]:

@@ -102,8 +102,9 @@ class RangeFinder:
         latest = self.latest_height
         if isinstance(to, Moment) and heights.stop == 0:
             return Note(f"the range ends before {await self._describe_beginning()}")
-        # A program that polls a gateway for news starts right after the block that it has read last.
-        is_polling = isinstance(start, int) and heights.start == heights.stop and not self._is_copy
+        # A program that polls a gateway for news starts right after the block that it has read last, or at a past time.
+        is_recent = isinstance(start, int) or (heights.start > latest and not _is_future(start))
+        is_polling = is_recent and heights.start == heights.stop and not self._is_copy
         if heights.start > latest and not is_polling:
             return Note(f"{await self._describe_end(start)}, which is before the range")
         if not heights and not is_polling and (heights.start > heights.stop or type(start) is not type(to)):
@@ -114,7 +115,7 @@ class RangeFinder:
             return Note(await self._describe_end(to), is_warning=False) if self._is_copy else None
         if self._is_copy:
             return Note(f"{await self._describe_end(to)}, so later events of the range may be missing")
-        if isinstance(to, int) or to.time_ms > unix_ms() + _SECOND_MS:
+        if isinstance(to, int) or _is_future(to):
             return Note(f"{await self._describe_end(to)}, so the answer ends there")
         return None
 
@@ -142,23 +143,22 @@ class RangeFinder:
         The state at the start of a range (``is_start``) is the one before the blocks of that very millisecond, or else
         the genesis. Raises InvalidField if any other time is before the genesis.
         """
-        name = self._start_name if is_start else self._to_name
+        name, time = self._start_name if is_start else self._to_name, format_iso(bound.time_ms)
         end = await find_end(self._source, progress=self._progress)
         await self._check_bounds(*((bound, None) if is_start else (None, bound)))
         self.latest_height = end.height
         height = await self._find_first_after(bound.time_ms - 1 if is_start else bound.time_ms, name=name) - 1
         if height < 0 and not is_start:
             message = f"is before {await self._describe_beginning()}"
-            raise InvalidField(
-                message, field=name, value=format_iso(bound.time_ms), remedy="for its first state, give 0"
-            )
+            raise InvalidField(message, field=name, value=time, remedy="give a later time, or a height")
         height = max(height, 0)
-        is_future = bound.time_ms > unix_ms() + _SECOND_MS
-        if height == end.height and (self._is_copy or end.doubt or is_future):
+        if height == end.height and (self._is_copy or end.doubt or _is_future(bound)):
             cause = f", and {end.doubt}" if end.doubt else ""
-            self._tell(Note(f"{await self._describe_end(bound)}{cause}, so the state at {name} may be a later one"))
+            self._tell(
+                Note(f"{await self._describe_end(bound)}{cause}, so the state at {time} may differ from this one")
+            )
         else:
-            self._tell(Note(f"at {format_iso(bound.time_ms)}, the height was {height}", is_warning=False))
+            self._tell(Note(f"at {time}, the height was {height}", is_warning=False))
         return height
 
     async def _check_bounds(self, start: Bound | None, to: Bound | None) -> None:
@@ -192,6 +192,10 @@ class RangeFinder:
             missing.remedy = f"{setting} or later, or read the bucket or an archive"
             raise missing
         return high
+
+
+def _is_future(bound: Bound | None) -> bool:
+    return isinstance(bound, Moment) and bound.time_ms > unix_ms() + _SECOND_MS
 
 
 def _describe_setting(name: str, height: int) -> str:

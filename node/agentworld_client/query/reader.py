@@ -55,8 +55,13 @@ class EventReader(RangeFinder):
             names.update(record.columns["event"] for record in records)
             yield records
         await self.explain_unmatched(wanted, names)
-        if not names and not self._has_explained_range:
-            end = f"; the latest height is {self.latest_height}" if heights.stop > self.latest_height else ""
+        if not names:
+            self._tell_no_match(heights)
+
+    def _tell_no_match(self, heights: range) -> None:
+        if not self._has_explained_range:
+            is_to_latest = heights.stop > self.latest_height and not self._is_copy
+            end = f"; the latest height is {self.latest_height}" if is_to_latest else ""
             self._tell(Note(f"no matching events in these blocks{end}", is_warning=False))
 
     async def _select_records(
@@ -71,7 +76,10 @@ class EventReader(RangeFinder):
     async def explain_unmatched(self, wanted: EventFilter, names: Collection[str]) -> None:
         """Warn about each name in a filter that the world lacks. ``names`` are those of the selected events."""
         state = self._open_latest_state()
-        kinds = [kind for kind in wanted.kinds if not any(kind_matches(kind, name) for name in names)]
+        kinds = [*wanted.kinds]
+        if not getattr(self._source, "is_in_process", False):  # a node takes "a,b" as two kinds
+            kinds = [part.strip() for kind in kinds for part in kind.split(",")]
+        kinds = [kind for kind in kinds if not any(kind_matches(kind, name) for name in names)]
         try:
             messages = await explain_kinds(state, kinds)
             if not names and not (isinstance(self._source, Gateway) and self._source.is_player):

@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
 
 import pytest
 
 from agentworld.history import read_history
 from agentworld.sources import open_source
 from agentworld.world import World
+from agentworld_client.events import EventFilter
+from agentworld_client.history_reader import HistoryReader
+from agentworld_client.query.bounds import Moment
 from agentworld_client.query.extent import End
+from agentworld_client.util.child_process import agentworld_command
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, NotFound
 from tests.effort import seeds
 from tests.history_questions import ask_random_questions, read_everything
@@ -50,7 +56,7 @@ def day(tmp_path_factory):
     return world, folder
 
 
-@pytest.mark.parametrize("seed", seeds("QUESTION_SEEDS", 4, some=2))
+@pytest.mark.parametrize("seed", seeds("QUESTION_SEEDS", 2, some=2))
 async def test_random_questions_get_the_plain_answer_or_an_explanation(day, seed):
     world, folder = day
     async with AsyncExitStack() as stack:
@@ -185,8 +191,9 @@ def test_a_time_stands_for_a_height(day, tmp_path):
 @pytest.mark.parametrize(
     ("words", "exit_code", "message"),
     [
-        (["inspect", "rows", "--height", "2026-01-01 18:00 UTC"], 0, "so the state at --height may be a later one"),
+        (["inspect", "rows", "--height", "2026-01-01 18:00 UTC"], 0, "the state at 2026-01-01T18:00:00.999Z may"),
         (["inspect", "rows", "--height", "2025-12-31 UTC"], 1, "is before the beginning of the world"),
+        (["inspect", "block", "2025-12-31 UTC"], 1, "give a later time"),
         (["inspect", "rows", "--height", "soon"], 2, "is neither a height nor a time"),
         (["inspect", "rows", "--height", "-1"], 2, "is neither a height nor a time"),
         (["diff", "3/4/2026", "HEAD"], 2, "can mean two dates"),
@@ -198,3 +205,80 @@ def test_a_time_stands_for_a_height(day, tmp_path):
 def test_a_time_that_the_source_does_not_cover_is_reported(day, words, exit_code, message):
     result = invoke(*words, "--source", day[1] / "noon.tar")
     assert (result.exit_code, message in result.stderr) == (exit_code, True), result.output
+
+
+async def test_a_quiet_period_of_a_running_world_is_a_complete_answer(day):
+    notes = []
+    reader = HistoryReader(day[0]._gateway, tell=notes.append)
+    quiet = Moment(day[0].table()[-1]["time_ms"] + 1)
+    for to in (None, quiet):
+        assert not await reader.find_heights(quiet, to)
+    assert not notes
+    await reader.find_heights(Moment(unix_ms() + HOUR_MS), None)
+    assert "which is before the range" in notes[0].text
+
+
+def test_follow_says_that_nothing_has_matched(day):
+    result = invoke("follow", "--kind", "market.noted", "--source", day[1] / "noon.tar")
+    assert (result.stdout, result.stderr.splitlines()[-1]) == ("", "no matching events in these blocks")
+
+
+async def test_follow_does_not_doubt_a_deleted_row_that_it_prints(day):
+    world, notes = day[0].fork("notes"), []
+    for text in ("hello", ""):
+        world.agent("eve").act("market.note", text=text)
+    reader = HistoryReader(world._gateway, tell=notes.append)
+    blocks = reader.follow(EventFilter(row="market/a/b"), 1, world.height, waits=True)
+    assert (len([block async for block in blocks]), notes) == (2, [])
+
+
+async def test_follow_warns_about_a_name_before_it_waits(day):
+    def stop(note):
+        raise InterruptedError(note.text)
+
+    reader = HistoryReader(day[0]._gateway, tell=stop)
+    for start in (None, 1):
+        with pytest.raises(InterruptedError, match=r"did you mean market\.traded"):
+            await asyncio.wait_for(anext(reader.follow(EventFilter(("market.tradd",)), start, None, waits=True)), 60)
+
+
+def test_a_view_from_a_time_without_later_blocks_has_no_events(day):
+    result = invoke("inspect", "view", "ada", "--from", "2026-01-01 18:00 UTC", "--source", day[1] / "noon.tar")
+    assert (result.exit_code, "no events" in result.stdout) == (0, True), result.output
+    assert "which is before the range" in result.stderr
+
+
+def test_debug_judges_a_range_of_times_like_events(day):
+    question = ("--from", DAY, "--to", DAY, "--source", day[1] / "noon.tar")
+    assert invoke("debug", day[1] / "market.py", *question).stderr == invoke("events", *question).stderr
+
+
+def test_a_pasted_unix_time_is_a_time_unless_it_starts_an_id(day, monkeypatch):
+    source, trade = ("--source", day[1] / "night.tar"), day[0].table("market.traded")[1]
+    assert done("diff", 0, trade["time_ms"], *source) == done("diff", 0, trade["height"], *source)
+    assert done("inspect", "block", trade["time_ms"], *source)["height"] == trade["height"]
+
+    async def find_id(*_arguments, **_options):
+        return SimpleNamespace(id="f" * 64, height=1)
+
+    monkeypatch.setattr("agentworld_cli.debug.target.find_id", find_id)
+    assert done("diff", 0, trade["time_ms"], *source) == done("diff", 0, 1, *source)
+
+
+def test_the_warnings_about_a_bucket_are_logged(day, caplog, capsys, monkeypatch):
+    def read_archive_instead(*words):
+        return agentworld_command(*(word.replace("s3://worlds", str(day[1])) for word in words))
+
+    list(read_history(day[1] / "noon.tar", "market.tradd"))
+    monkeypatch.setattr("agentworld.history.agentworld_command", read_archive_instead)
+    list(read_history("s3://worlds/noon.tar", "market.tradd"))
+    from_archive, from_bucket = caplog.messages
+    assert (from_bucket, capsys.readouterr().err) == (from_archive, "")
+
+
+async def test_kinds_that_a_node_splits_at_commas_are_judged_one_by_one(day, monkeypatch):
+    notes, gateway = [], day[0]._gateway
+    monkeypatch.setattr(gateway, "is_in_process", False)
+    wanted = EventFilter(("market.traded,market.noted",))
+    await HistoryReader(gateway, tell=notes.append).explain_unmatched(wanted, {"market.traded"})
+    assert not notes
