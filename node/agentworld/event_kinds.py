@@ -47,7 +47,7 @@ class EventKinds:
             if kind in self._checked:
                 continue
             occurred = (kinds_of(event)[-1] for _, events, _ in self._chain.blocks for event in events)
-            misnomer = judge_kind(kind, describe_modules(self._chain.state.tree), occurred)
+            misnomer = judge_kind(kind, describe_modules(self._chain.state.tree), occurred=occurred)
             if misnomer is not None and misnomer.is_certain:
                 self._chain.reporter.report_unknown_name(misnomer.message)
                 continue

@@ -45,8 +45,13 @@ def is_built_in(kind: str) -> bool:
     return _selects(kind, EVENT_KINDS)
 
 
-def judge_kind(kind: str, modules: Modules, occurred: Iterable[str] = ()) -> Misnomer | None:
-    """Return why a kind or a pattern cannot select an event, or None. ``occurred`` is read only if necessary."""
+def judge_kind(
+    kind: str, modules: Modules, *, occurred: Iterable[str] = (), is_player: bool = False
+) -> Misnomer | None:
+    """Return why a kind or a pattern cannot select an event, or None. ``occurred`` is read only if necessary.
+
+    A player's description does not say whether the rules compute names, so a player only gets hints.
+    """
     if is_built_in(kind):
         return None
     known, is_certain = set(EVENT_KINDS), True
@@ -54,7 +59,7 @@ def judge_kind(kind: str, modules: Modules, occurred: Iterable[str] = ()) -> Mis
         known.update(name for module in modules.values() for name in module["events"])
         if _selects(kind, known):
             return None
-        is_certain = not any(map(_may_emit_anything, modules.values()))
+        is_certain = not is_player and not any(map(_may_emit_anything, modules.values()))
         known.update(occurred if is_certain else ())
         if _selects(kind, known):
             return None

@@ -80,9 +80,10 @@ class EventReader(RangeFinder):
         if not getattr(self._source, "is_in_process", False):  # a node takes "a,b" as two kinds
             kinds = [part.strip() for kind in kinds for part in kind.split(",")]
         kinds = [kind for kind in kinds if not any(kind_matches(kind, name) for name in names)]
+        is_player = isinstance(self._source, Gateway) and self._source.is_player
         try:
-            messages = await explain_kinds(state, kinds)
-            if not names and not (isinstance(self._source, Gateway) and self._source.is_player):
+            messages = await explain_kinds(state, kinds, is_player=is_player)
+            if not names and not is_player:
                 messages += await explain_agent_and_row(state, wanted)
         except AgentWorldError as error:
             messages = [_describe_unchecked(error)]

@@ -47,19 +47,18 @@ class GatewayState(LatestState):
 
     async def read_modules(self) -> Modules:
         modules: Modules = (await self._gateway.description())["modules"]
-        if self._gateway.is_player:  # its description does not say whether the rules compute names
-            return {module_id: {**module, "more_events": True} for module_id, module in modules.items()}
         return modules
 
     async def _read_keys(self, prefix: str, most: int) -> list[str]:
         return [entry["key"] for entry in await self._gateway.state_entries(prefix, most=most)]
 
 
-async def explain_kinds(state: LatestState, kinds: Collection[str]) -> list[str]:
+async def explain_kinds(state: LatestState, kinds: Collection[str], *, is_player: bool) -> list[str]:
     """Return a message for each of these kinds that the world does not have."""
     custom_kinds = [kind for kind in kinds if kind and not is_built_in(kind)]
     modules = await state.read_modules() if custom_kinds else {}
-    return [misnomer.message for kind in custom_kinds if (misnomer := judge_kind(kind, modules))]
+    misnomers = [judge_kind(kind, modules, is_player=is_player) for kind in custom_kinds]
+    return [misnomer.message for misnomer in misnomers if misnomer]
 
 
 async def explain_agent_and_row(state: LatestState, wanted: EventFilter) -> list[str]:
