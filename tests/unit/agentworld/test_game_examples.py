@@ -85,8 +85,8 @@ async def test_a_fisher_cannot_find_out_what_a_rival_has_asked_for(lake):
     assert "The fish that are left double" in seen[0][0]
 
 
-def deal(seed):
-    world = World(EXAMPLES / "werewolf/werewolf.py", seed=seed, strict=True)
+def deal(seed, **options):
+    world = World(EXAMPLES / "werewolf/werewolf.py", seed=seed, strict=True, **options)
     world.step([player.action("werewolf.join") for player in world.agents(VILLAGE)])
     return world
 
@@ -212,6 +212,13 @@ def test_a_phase_of_werewolf_ends_at_the_deadline_in_the_view():
     assert world.module_state("werewolf")["phase"] == "night"
     world.step(ms=1000)
     assert world.module_state("werewolf")["phase"] == "day"
+
+
+def test_a_phase_of_werewolf_is_postponed_by_the_time_without_beats():
+    world = deal(seed=1, beat_ms=60_000)
+    world.step(ms=5 * 60_000)
+    assert world.module_state("werewolf")["phase"] == "night"
+    assert world.view("ada")["views"]["werewolf"]["deadline_ms"] - world.time_ms == 115_000
 
 
 def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():
