@@ -38,6 +38,8 @@ from agentworld_client.player import (
 )
 from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
 from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
+from agentworld_client.query.extent import find_end
+from agentworld_client.query.ranges import Note, log_note, warn_of_late_start
 from agentworld_client.query.reader import EventReader
 from agentworld_client.submit import Agent
 from agentworld_client.transport import MIN_BACKOFF_SECONDS
@@ -215,11 +217,11 @@ class ConnectedAgent:
         else:
             # An empty collection must match no event, whereas an empty filter would match all.
             kinds = tuple(kind) or ("",)
-        wanted, reader = EventFilter(kinds, agent), EventReader(self.client)
+        wanted = EventFilter(kinds, agent)
         if self.client.is_player:
             events = self._visible_events(start, wanted, follow=follow)
         else:
-            to = None if follow else await reader.find_latest_height()
+            to = None if follow else await self._find_last_height(start)
             blocks = self.client.events(start, to=to, wanted=wanted)
             events = (Event.from_json(event) async for block in blocks for event in block["events"])
         names = set[str]()
@@ -227,11 +229,20 @@ class ConnectedAgent:
             if not follow:
                 names.add(event.name)
             yield event
-        await reader.explain_unmatched(wanted, names)
+        await EventReader(self.client).explain_unmatched(wanted, names)
+
+    async def _find_last_height(self, start: int | None) -> int:
+        end = await find_end(self.client)
+        if end.warning:
+            log_note(Note(end.warning))
+        warn_of_late_start(start, end.height)
+        return end.height
 
     async def _visible_events(self, start: int | None, wanted: EventFilter, *, follow: bool) -> AsyncIterator[Event]:
         """Yield the matching events that the rules show to this agent, by polling the player API."""
         latest = (await self.player.record())["height"]
+        if not follow:
+            warn_of_late_start(start, latest)
         first = latest + 1 if start is None else start
         async for block in visible_blocks(self.player, first, to=None if follow else latest, wanted=wanted):
             for event in block["events"]:

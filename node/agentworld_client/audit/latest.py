@@ -23,6 +23,5 @@ async def wait_for_blocks(source: WorldSource, height: int | None, *, progress: 
     end = await find_end(source, enough=height, progress=progress)
     if height is not None or not end.doubt:
         return ""
-    warning = f"the source ends at height {end.height} and may lack newer blocks, because {end.doubt}"
-    _log.warning("%s; compare it with another node of the world", warning)
-    return warning
+    _log.warning("%s; compare it with another node of the world", end.warning)
+    return end.warning

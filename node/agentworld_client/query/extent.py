@@ -62,6 +62,11 @@ class End:
     height: int
     doubt: str = ""
 
+    @property
+    def warning(self) -> str:
+        """The doubt as a warning for a reader that goes on, or an empty text."""
+        return self.doubt and f"the source ends at height {self.height} and may lack newer blocks, because {self.doubt}"
+
 
 @dataclass(frozen=True)
 class _Position:

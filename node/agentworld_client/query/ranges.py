@@ -33,6 +33,12 @@ def log_note(note: Note) -> None:
     log.log(logging.WARNING if note.is_warning else logging.INFO, "%s", note.text)
 
 
+def warn_of_late_start(start: int | None, latest: int) -> None:
+    """Log a warning if a range of a running world starts beyond the next block, so that it is empty."""
+    if start is not None and start > latest + 1:
+        log_note(Note(f"the latest height is {latest}, which is before the range"))
+
+
 def check_order(start: Bound | None, to: Bound | None, names: tuple[str, str]) -> None:
     """Raise InvalidField if two heights or two times are in the wrong order."""
     if isinstance(start, int) and isinstance(to, int) and to < start:
@@ -129,13 +135,6 @@ class RangeFinder:
 
     async def _describe_beginning(self) -> str:
         return f"the beginning of the world, {format_iso((await self._source.genesis()).created_at_ms)}"
-
-    async def find_latest_height(self) -> int:
-        """Return the latest height, with a warning instead of an error if the world may have newer blocks."""
-        end = await find_end(self._source, progress=self._progress)
-        if end.doubt:
-            self._tell(Note(f"the blocks after height {end.height} may be missing, because {end.doubt}"))
-        return end.height
 
     async def find_height(self, bound: Moment, *, is_start: bool = False) -> int:
         """Return the height of the state at a time.

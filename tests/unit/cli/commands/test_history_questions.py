@@ -140,9 +140,18 @@ async def test_an_agent_that_reads_to_the_latest_block_hears_of_a_doubt(day, cap
         return End(5, "the gateway is stalled")
 
     async with day[0].connect(agent="ada") as ada:
-        monkeypatch.setattr("agentworld_client.query.ranges.find_end", find_end)
+        monkeypatch.setattr("agentworld_client.agent.find_end", find_end)
         assert max([event.height async for event in ada.events(1, follow=False)]) == 5
-    assert caplog.messages == ["the blocks after height 5 may be missing, because the gateway is stalled"]
+    assert caplog.messages == ["the source ends at height 5 and may lack newer blocks, because the gateway is stalled"]
+
+
+async def test_every_reader_of_a_running_world_reports_a_start_beyond_the_next_block(day, caplog):
+    world = day[0]
+    async with world.connect(agent="ada") as ada:
+        for start in (world.height + 1, 99):
+            assert world.events(start=start) == await ada.client.table(start=start) == []
+            assert [event async for event in ada.events(start, follow=False)] == []
+    assert caplog.messages == [f"the latest height is {world.height}, which is before the range"] * 3
 
 
 def test_rules_that_compute_names_get_a_hint_but_no_error(tmp_path, caplog):
