@@ -8,6 +8,8 @@ const TIME_WORDS = new RegExp(
   "\\b(ms|millis|at|when|now|time|timestamp|ts|date|deadline|due|until|since|before|after|expir[a-z]+|" +
     "(start|end|open|finish)(ed)?|begin|(clos|creat|updat)ed?)s?\\b",
 );
+// In a name such as `beats_until_deadline` or `days_until`, 0 is a duration.
+const UNSET_NAME = /((?<!\b(to|until|before) )deadline|\w at)( ms)?$|until ms$/;
 
 /** Split names such as "closes_at" and "closesAt" into lowercase words. */
 const toWords = (name) => name.replace(/_|(?<=[a-z])(?=[A-Z])/g, " ").toLowerCase();
@@ -17,7 +19,7 @@ export const isInstant = (value, name = "") =>
   typeof value === "number" && value >= EARLIEST_MS && value < LATEST_MS && TIME_WORDS.test(toWords(name));
 
 /** Return whether a value is the 0 with which rules say that a point in time is not set. */
-export const isUnsetInstant = (value, name = "") => value === 0 && /(deadline|until|\w at)( ms)?$/.test(toWords(name));
+export const isUnsetInstant = (value, name = "") => value === 0 && UNSET_NAME.test(toWords(name));
 
 const TIME_OF_DAY = { hour: "2-digit", minute: "2-digit", second: "2-digit" };
 const DATE = { day: "numeric", month: "short", year: "numeric" };

@@ -176,6 +176,7 @@ assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], 
 assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b none");
 for (const name of ["deadline_ms", "closes_at", "closesAt", "expires", "deadlines ada", "round_ends"])
   assert.match(formatValue(1798929953415, name), /\d\d:\d\d:53 \S+$/, name);
+assert.equal(formatValue({ days_until: 0, ms_to_deadline: 0 }), "days_until 0, ms_to_deadline 0");
 assert.match(formatValue({ bids: [{ until: 1798929953415 }] }), /^bids until .*:53 \S+$/);
 assert.equal(
   formatValue({ cents: 1798929953415, items: 1798929953415, timeout_ms: 30000, wait_ms: 0, deadline_ms: 0 }),
