@@ -141,12 +141,26 @@ def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None
     assert machine.tool.run("image", "node", "--load") == "localhost/agent-world/node:dev\n"
     build = next(words for words in machine.called("docker") if words[0] == "build")
     assert {"--target=node", "--tag=localhost/agent-world/node:dev", str(REPOSITORY)} <= set(build)
-    machine.tool.run("load", "some.tar")
+    machine.tool.run("load", "some.tar", "my-agents:dev")
     loads = [words for words in machine.called("kind") if words[0] == "load"]
     assert loads == [
         ["load", "docker-image", "localhost/agent-world/node:dev", "--name=mine"],
         ["load", "image-archive", "some.tar", "--name=mine"],
+        ["load", "docker-image", "my-agents:dev", "--name=mine"],
     ]
+
+
+def test_a_failed_build_shows_the_output_of_docker(machine: Machine) -> None:
+    # BuildKit quotes the failed step after its output, and prints no output at all with --quiet.
+    build = """
+    [ "$1" = build ] || exit 0
+    case "$*" in *--quiet*) ;; *) echo "pip cannot connect" >&2 ;; esac
+    for line in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16; do echo "$line | RUN" >&2; done
+    exit 1
+    """
+    machine.add("docker", build)
+    done = machine.tool.try_run("image", "node")
+    assert (done.returncode, done.stdout, "pip cannot connect" in done.stderr) == (1, "", True)
 
 
 def test_kubectl_arguments_are_passed_through_unchanged(machine: Machine) -> None:

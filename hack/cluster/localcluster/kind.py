@@ -4,6 +4,7 @@ import functools
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from . import images, kubernetes_tools
@@ -108,7 +109,10 @@ class Kind:
         for target, name in zip(targets, names, strict=True):
             with step(f"image {name}"):
                 build_args = images.pip_build_args({k: v for k, v in os.environ.items() if k == "PIP_INDEX_URL"})
-                run(["docker", "build", "--quiet", f"--target={target}", f"--tag={name}", *build_args, str(REPOSITORY)])
+                command = ["docker", "build", f"--target={target}", f"--tag={name}", *build_args, str(REPOSITORY)]
+                # The build takes minutes, and only its own output names the cause of a failure.
+                if subprocess.run(command, stdout=sys.stderr, check=False).returncode:
+                    raise ClusterError(f"cannot build {name}; see Docker's output above")
         return names
 
     def save(self, image: str, target: Path) -> None:
@@ -120,15 +124,7 @@ class Kind:
         for image in references:
             subcommand = "image-archive" if image.endswith((".tar", ".oci")) else "docker-image"
             with step(f"loading {image}"):
-                run(
-                    [
-                        "kind",
-                        "load",
-                        subcommand,
-                        image if subcommand == "image-archive" else images.reference(image),
-                        *self._name_option(),
-                    ]
-                )
+                run(["kind", "load", subcommand, image, *self._name_option()])
 
     def status(self) -> bool:
         """Print the cluster's nodes, and return whether all their containers run and every node is Ready."""
