@@ -37,7 +37,7 @@ def see(game, agent):
     # The page counts down to the deadline. A countdown here would change the view at every beat, and so end every wait
     # of a language model. A model has no clock, and gets one warning instead.
     observation = {"time_is_short": False, **game, "my_role": role, "my_choice": choices.get(agent)}
-    observation.pop("beat_at_ms", None)
+    observation.pop("beat_due_ms", None)
     if role == "werewolf":
         observation["werewolves"] = players_with("werewolf")
     if role == "seer":
@@ -93,10 +93,11 @@ def whisper(game, action, text: Text):
 @on_event("step.beat")
 def check_deadline(game, event):
     """End a phase whose time is up, without the players who have not chosen."""
+    late_ms = event.time_ms - game.get("beat_due_ms", event.time_ms)
+    game["beat_due_ms"] = event.payload["due_ms"]
     if game["deadline_ms"]:
-        missed_ms, game["beat_at_ms"] = event.time_ms - game["beat_at_ms"] - BEAT_MS, event.time_ms
-        if missed_ms > 2 * BEAT_MS:  # a pause or an outage takes no time from the players
-            game["deadline_ms"] += missed_ms
+        if late_ms > 2 * BEAT_MS:  # a pause or an outage takes no time from the players
+            game["deadline_ms"] = min(game["deadline_ms"] + late_ms, event.time_ms + PHASE_BEATS * BEAT_MS)
         left_ms = game["deadline_ms"] - event.time_ms
         game["time_is_short"] = left_ms <= WARNING_BEATS * BEAT_MS
         if left_ms <= 0:
@@ -133,7 +134,7 @@ def players_with(wanted):
 def begin(game, phase, now_ms):
     """Start a night or a day."""
     game.update(phase=phase, round=game["round"] + (phase == "night"))
-    game.update(deadline_ms=now_ms + PHASE_BEATS * BEAT_MS, time_is_short=False, beat_at_ms=now_ms)
+    game.update(deadline_ms=now_ms + PHASE_BEATS * BEAT_MS, time_is_short=False)
     emit("werewolf.phase", phase=phase, round=game["round"])
 
 

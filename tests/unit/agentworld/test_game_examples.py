@@ -214,11 +214,14 @@ def test_a_phase_of_werewolf_ends_at_the_deadline_in_the_view():
     assert world.module_state("werewolf")["phase"] == "day"
 
 
-def test_a_phase_of_werewolf_is_postponed_by_the_time_without_beats():
-    world = deal(seed=1, beat_ms=60_000)
-    world.step(ms=5 * 60_000)
-    assert world.module_state("werewolf")["phase"] == "night"
-    assert world.view("ada")["views"]["werewolf"]["deadline_ms"] - world.time_ms == 115_000
+def test_only_a_pause_moves_the_deadline_of_werewolf():
+    world = deal(seed=1, beat_ms=5000)
+    deadline_ms = world.module_state("werewolf")["deadline_ms"]
+    world.step(ms=20_000)
+    assert world.module_state("werewolf")["deadline_ms"] == deadline_ms
+    world._chain.commit([], time_ms=world.time_ms + 5000 + 600_000)  # one block after ten minutes without any
+    game = world.module_state("werewolf")
+    assert (game["phase"], game["deadline_ms"]) == ("night", deadline_ms + 600_000)
 
 
 def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():
