@@ -78,13 +78,28 @@ def _is_unsupported_complex(result: Result) -> bool:
     if "complex" not in result.code:
         return False
     is_refused = _fails(r"^complex\(.*(real|imag)=|f'|format", "!TypeError")(result)
-    return bool(is_refused or _fails(r"(\*\*|pow).*(inf|nan)", "!")(result) or _has_other_digits(result))
+    return bool(
+        is_refused or _fails(r"(\*\*|pow).*(inf|nan)|(inf|nan).*\*\*", "!")(result) or _has_other_digits(result)
+    )
+
+
+def _reads_whole_iterator(result: Result) -> bool:
+    without_rest = {re.sub(r"iterable\([^)]*\)", "", text) for text in (result.cpython, result.sandbox)}
+    is_false = "issuperset" in result.code and result.cpython[:5] == result.sandbox[:5] == "False"
+    is_selected = re.search(r"(issuperset|intersection).*(iter\(|letter)", result.code)
+    return bool(is_selected) and (is_false or len(without_rest) == 1)
+
+
+def _has_other_separator(result: Result) -> bool:
+    without_types = {re.sub(r"bytearray\((b'[^']*')\)", r"\1", text) for text in (result.cpython, result.sandbox)}
+    return bool(re.match(r"\(b'.*partition\(\(bytearray", result.code)) and len(without_types) == 1
 
 
 DIFFERENCES = (
     Difference("Sets have another order"),
     Difference(
-        "The keys or items of a dict", _fails(r"\) ?[-&|^]=? \(\{.*(keys|items)\(\)\)|[-&|^]= \(\{", "!TypeError")
+        "The keys or items of a dict",
+        _fails(r"\) ?[-&|^]=? \(\{.*(keys|items)\(\)\)|[-&|^]= \(\{|items\(\)\) & \(\[\[", "!TypeError"),
     ),
     Difference("`sum` compensates"),
     Difference("The last digits", lambda result: "complex" not in result.code and _has_other_digits(result)),
@@ -101,14 +116,8 @@ DIFFERENCES = (
     Difference("The text of an exception", _has_other_default_text, False),
     Difference("Encodings are", is_imitated=False),
     Difference("Complex numbers", _is_unsupported_complex, False),
-    Difference(
-        "`issuperset` reads",
-        lambda result: (
-            re.search(r"issuperset.*(iter\(|letter)", result.code)
-            and result.cpython[:5] == result.sandbox[:5] == "False"
-        ),
-        False,
-    ),
+    Difference("`issuperset` and", _reads_whole_iterator, False),
+    Difference("`partition` of bytes", _has_other_separator, False),
     Difference("`copy` cannot", _fails(r"copy\(\((iter\(|\(letter)", "!TypeError"), False),
     Difference(
         "Values without a total order",
