@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core import native
 
-NO_NATIVE = f"agent-world-native {native.why_unused}; run `make setup`, with Rust 1.85 or newer installed"
+NO_NATIVE = f"agent-world-native {native.why_unused}; run `make setup`, with Rust 1.88 or newer installed"
 
 needs_native = pytest.mark.skipif(native.library is None, reason=NO_NATIVE)
 needs_nodejs = pytest.mark.skipif(
