@@ -85,6 +85,13 @@ def test_up_creates_once_and_purge_deletes(machine: Machine) -> None:
     assert len([words for words in machine.called("kind") if words[0] == "delete"]) == 1
 
 
+def test_the_user_can_choose_the_node_image(machine: Machine) -> None:
+    machine.tool.environment["CLUSTER_KIND_IMAGE"] = "mirror.example.com/kindest/node:v1.36.1"
+    machine.tool.run("up")
+    (created,) = (words for words in machine.called("kind") if words[0] == "create")
+    assert "--image=mirror.example.com/kindest/node:v1.36.1" in created
+
+
 def test_down_keeps_the_containers_and_up_starts_them_again(machine: Machine) -> None:
     machine.tool.run("up", "--nodes", "2")
     machine.tool.run("down")

@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Add the tools and kernel settings that the tests need. The runner has Docker, kind, Go, Node.js and Rust.
+description: Add the tools and kernel settings that the tests need. The runner has Docker, Go, Node.js and Rust.
 
 runs:
   using: composite
@@ -16,7 +16,7 @@ runs:
       run: |
         rustup component add clippy rustfmt
         sudo apt-get update
-        sudo apt-get install --yes --no-install-recommends nftables debian-archive-keyring
+        sudo apt-get install --yes --no-install-recommends nftables zsh debian-archive-keyring
         # Ubuntu restricts unprivileged user namespaces, in which the fault injection tests run.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
         # With the default limits, pods of a multi-node cluster fail with "too many open files".

@@ -25,6 +25,7 @@ EPILOG = """environment:
   CLUSTER_NAME       the cluster's name when --name is not given (default: agent-world)
   CLUSTER_PROVIDER   local or kind (default: kind if `docker info` succeeds)
   CLUSTER_BUILD      prebuilt or source, for the local provider (default: prebuilt with micromamba and apt on x86-64)
+  CLUSTER_KIND_IMAGE the node image of a new kind cluster, for a mirror or another Kubernetes (default: kind's own)
   XDG_CACHE_HOME     the directory for binaries, images and state (default: ~/.cache)
 
 exit codes: 0 success, 1 failure (see standard error), 2 usage error, 3 the cluster is not up (`status` only),

@@ -55,10 +55,11 @@ class Kind:
         else:
             config = self.folders.state / "kind.yaml"
             config.write_text(configuration(nodes))
+            options = [*self._name_option(), f"--config={config}", self._kubeconfig_option()]
+            if image := os.environ.get("CLUSTER_KIND_IMAGE"):
+                options.append(f"--image={image}")
             with step(f"kind cluster {self.folders.name}"):
-                run(
-                    ["kind", "create", "cluster", *self._name_option(), f"--config={config}", self._kubeconfig_option()]
-                )
+                run(["kind", "create", "cluster", *options])
         with step("nodes"):
             for name in self._containers():
                 wait_until(functools.partial(self._is_ready, name), what=f"node {name}; see `logs kubelet`")
