@@ -18,8 +18,8 @@ RUN python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash \
       "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 
 # Create the empty runtime environment, and a separate one for the build tools, so that they stay out of the images.
-# The arguments are pip settings for builds behind a mirror or a private certificate authority. They do not persist in
-# the images either.
+# The arguments are pip settings for builds behind a mirror. They do not persist in the images either. PIP_CERT must name
+# a file inside the build. hack/cluster mounts one with buildah; with Docker, put the authority into the BASE image.
 FROM base AS builder
 ARG PIP_CERT
 ARG PIP_INDEX_URL

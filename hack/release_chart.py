@@ -30,7 +30,7 @@ def write_chart(target: Path, registry: str, *, source_url: str) -> None:
         # Edit the text, so that `helm show values` keeps the comments.
         _replace(target / "values.yaml", 'imageRegistry: ""', f'imageRegistry: "{registry}"')
         command = (
-            f"helm install agent-world oci://{registry}/charts/agent-world --version {version} "
+            f"helm upgrade --install agent-world oci://{registry}/charts/agent-world --version {version} "
             "-n agent-world --create-namespace --wait"
         )
         _replace(target / "README.md", r"(?s)\[Build the two images.*?\n```\n", f"```sh\n{command}\n```\n")

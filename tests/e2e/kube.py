@@ -167,18 +167,18 @@ class Cluster:
         wait_until("admission to change pods", lambda: MIRROR in self.kubectl(*probe))
 
     def _install_from_readme(self) -> None:
-        """Run the README's installation commands with two substitutions: the registry, and ``docker``.
+        """Run the README's installation commands, in which ``docker`` and ``kind`` only print their arguments.
 
-        The cluster has no registry, and ``start`` has already built and loaded the images. So ``docker`` only prints
-        its arguments, which must name these same images.
+        ``start`` has already created the cluster, and built and loaded the images. The commands must name these.
         """
-        commands = readme.code_block("Install the operator", "sh").replace("registry.example.com", REGISTRY)
-        output = self.shell(f'docker() {{ echo docker "$@"; }}\n{commands}')
-        expected = []
+        stubs = 'docker() { echo docker "$@"; }; kind() { echo kind "$@"; }'
+        output = self.shell(f"{stubs}\n{readme.code_block('Install the operator', 'sh')}")
+        expected = ["kind export kubeconfig"]
         for target, image in IMAGES.items():
-            expected += [f"docker build --target {target} -t {image} .", f"docker push {image}"]
-        docker_calls = [line for line in output.splitlines() if line.startswith("docker ")]
-        assert docker_calls == expected, f"README.md must build the images of the chart: {docker_calls} != {expected}"
+            expected += [f"docker build --target {target} --build-arg NATIVE= -t {image} ."]
+            expected += [f"kind load docker-image {image}"]
+        calls = [line for line in output.splitlines() if line.startswith(("docker ", "kind "))]
+        assert calls == expected, f"README.md must build and load the images of the chart: {calls} != {expected}"
 
     def shell(self, commands: str, *, namespace: str = "default") -> str:
         """Run commands in bash, in the checkout, with kubectl and helm pointing at this cluster; return the output."""

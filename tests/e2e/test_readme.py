@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shlex
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -42,13 +40,6 @@ def run_commands(namespace: Namespace, heading: str) -> None:
     namespace.cluster.shell(readme.code_block(heading, "sh"), namespace=namespace.name)
 
 
-def create_world(namespace: Namespace, directory: Path) -> None:
-    for name, language in (("lake.py", "python"), ("aurora.yaml", "yaml")):
-        (directory / name).write_text(readme.code_block("A world in two files", language), encoding="utf-8")
-    commands = f"cd {shlex.quote(str(directory))}\n{readme.code_block('Create a world', 'sh')}"
-    namespace.cluster.shell(commands, namespace=namespace.name)
-
-
 async def catch_fish(url: str) -> None:
     async with GatewayClient(url, patience=TIMEOUT_SECONDS) as client:
         agent = Agent(keys.generate(), world_id=(await client.genesis()).world_id, actor_id="ada")
@@ -75,11 +66,9 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
     return output
 
 
-def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(
-    namespace: Namespace, tmp_path: Path
-) -> None:
+def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
     aurora = RunningWorld(namespace, "aurora")
-    create_world(namespace, tmp_path)
+    run_commands(namespace, "Create a world")
     assert namespace.is_true("world", "aurora", "Ready")
     check_output(namespace, "Create a world")
     aurora.wait_ready()
@@ -94,7 +83,6 @@ def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key
         "the validator signs with the new key",
         lambda: aurora.node(VALIDATOR).get("signing", {}).get("active_key_id") == new_key,
     )
-    check_output(namespace, "Rotate a key")
 
     run_commands(namespace, "Revoke a key")
     listed = namespace.status("membershipkey", VALIDATOR)["keys"]
@@ -103,6 +91,9 @@ def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key
         "every validator rejects the old key and no other",
         lambda: [node.get("revocations", {}).get("key_ids") for node in aurora.nodes().values()] == [[old_key]] * 4,
     )
+
+    for heading in ("Create a world", "Rotate a key", "Revoke a key"):
+        run_commands(namespace, heading)  # A reader may paste each block again.
     check_output(namespace, "Revoke a key")
 
     # The replay covers a block from before the rotation and one from after the revocation.

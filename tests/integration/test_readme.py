@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -24,7 +25,8 @@ from tests import readme
 from tests.integration.worlds import SECONDS, LocalWorld, agents, registrations
 from tests.waiting import until
 
-FILES, HEADING = "A world in two files", "Try the rules without a cluster"
+HEADING = "Try the rules without a cluster"
+EXAMPLE = readme.ROOT / "examples/lake"
 
 
 def avoid_default_port(rules: Path) -> None:
@@ -77,9 +79,7 @@ async def test_readme_rules_example_produces_the_documented_output(
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
     monkeypatch.chdir(tmp_path)
-    rules = tmp_path / "lake.py"
-    rules.write_text(readme.code_block(FILES, "python"), encoding="utf-8")
-    avoid_default_port(rules)
+    avoid_default_port(shutil.copytree(EXAMPLE, tmp_path / "examples/lake") / "lake.py")
 
     async with first_terminal(readme.code_block(HEADING, "sh"), tmp_path / "dev.log") as gateway:
         assert not gateway.endswith(":8080")
@@ -93,11 +93,16 @@ async def test_readme_rules_example_produces_the_documented_output(
             assert result.returncode == (1 if "denied" in shown else 0), report
 
 
+@pytest.mark.quick
+def test_readme_shows_the_files_of_its_example() -> None:
+    assert (EXAMPLE / "lake.py").read_text(encoding="utf-8").endswith(readme.code_block("Write rules", "python"))
+    assert (EXAMPLE / "world.yaml").read_text(encoding="utf-8") == readme.code_block("Create a world", "yaml")
+
+
 async def test_readme_manifests_run_the_rules(tmp_path: Path) -> None:
-    name, file = re.search(r"configmap (\S+) --from-file=(\S+)", readme.code_block("Create a world", "sh")).groups()
-    data = {file: readme.code_block(FILES, "python")}
-    source = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
-    async with LocalWorld(tmp_path, source, *yaml.safe_load_all(readme.code_block(FILES, "yaml"))) as world:
+    data = {"lake.py": readme.code_block("Write rules", "python")}
+    source = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "lake-src"}, "data": data}
+    async with LocalWorld(tmp_path, source, *yaml.safe_load_all(readme.code_block("Create a world", "yaml"))) as world:
         await world.up()
         (ada,) = agents(1)
         async with world.client() as client:
