@@ -2,6 +2,9 @@
 
 A test belongs to the area with the longest prefix of its id. A long test without an area fails every run that collects
 it, so no test can drop out of `make long AREA=...` unnoticed.
+
+An area continues after a failure, and ends with a summary of its stages and failed tests. It uses the prebuilt cluster,
+and must finish within 45 minutes on two cores.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The limits are CPU seconds on the machine of docs/develop/testing.md. A fixed workload measures how much slower this
 machine was during the tests, and the limits grow by that ratio. A slow or busy machine therefore causes no warning.
 The ratio is only an estimate, so a violation never fails the command.
+
+It warns if `make test` would take over four minutes on two cores, or if a test without a marker is far over half a
+second.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 `make test-all` uses it to continue after `make test`. Markers alone could not do that: a quick test that was skipped in
 the first run, for example for lack of Rust, would then never run at all.
+
+To continue after a `make test` of your own, run `make test-all SKIP_PASSED=build/passed-tests.txt`.
 """
 
 from __future__ import annotations

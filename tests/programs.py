@@ -1,4 +1,8 @@
-"""Programs such as Prometheus and Traefik, for the slow tests that run them."""
+"""Programs such as Prometheus and Traefik, for the slow tests that run them.
+
+Unless a program is on the PATH, the first test that needs it installs it into the cache directory, without root.
+Prometheus and Traefik come from conda-forge, and promtool from the distribution's package, with `apt-get download`.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,9 @@ one of its cases fails, its logs stay in build/, the others still run, and the e
 
 In build/bench.json, a higher ``ratio`` is always better. For a CPU time or a latency, ``ratio`` and ``goal`` are
 therefore the inverses of those in the table.
+
+A subject moves to another table when it is measured again. The output and build/bench.json also say whether each result
+meets its goal. A missed goal does not fail the run.
 """
 
 from __future__ import annotations

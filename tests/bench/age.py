@@ -38,7 +38,12 @@ RARE_EVENT = "module.activated"
 
 
 def measure_age(work_dir: Path, quick: bool) -> list[Result]:
-    """Time whole commands on local worlds with default settings and a backup, in five pairs of runs."""
+    """Time whole commands on local worlds with default settings and a backup, in five pairs of runs.
+
+    A node considers its old snapshots once for each new address of its bucket, and the idle figures apply after that. A
+    restore spends much of its time in fixed waits. The sizes of snapshots come from a third world, in which four random
+    agents move in each block.
+    """
     cache_dir, height, agent_count = (work_dir, QUICK_HEIGHT, 100) if quick else (CACHE_DIR, OLD_HEIGHT, CROWD_AGENTS)
     crowd = prepare_crowd(cache_dir, height, agent_count=agent_count)
     times = compare_towns(prepare_towns(work_dir, quick), work_dir, pairs=1 if quick else 5)

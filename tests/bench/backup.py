@@ -78,7 +78,11 @@ async def watch_town(work_dir: Path, version: Version, *, blocks: int) -> Usage:
 
 
 def measure_usage(world: Validators, proxy: BucketProxy, *, bucket_dir: Path, blocks: int) -> Usage:
-    """Count from the end of one upload to the end of another, so that no block is counted without its requests."""
+    """Count from the end of one upload to the end of another, so that no block is counted without its requests.
+
+    The count covers at least 1,024 beats after the first snapshot. In a shorter window, the requests of one snapshot
+    would distort the result.
+    """
 
     def read_storage(key: str) -> list[int]:
         statuses = [json.loads(world.get(url, "/v1/status"))["storage"] for url in world.urls]
@@ -119,7 +123,11 @@ def count_by_kind(requests: Iterable[Request], factor: float = 1) -> Counter[str
 
 
 def compare_usage(ours: Usage, theirs: Usage, *, monthly_scans: Counter[str]) -> list[Result]:
-    """Only this version is charged for its hourly scans, which favors the release."""
+    """Only this version is charged for its hourly scans, which favors the release.
+
+    Each scan has the requests of a node that starts on a bucket of 10,000 blocks. In an older world, a scan needs up to
+    about 17 more listings.
+    """
     monthly = ours.monthly_requests + monthly_scans, theirs.monthly_requests
     dollars = [sum(count * DOLLARS_PER_MILLION[kind] for kind, count in side.items()) / 1e6 for side in monthly]
 

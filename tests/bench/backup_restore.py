@@ -139,7 +139,12 @@ async def count_scan(bucket: FilledBucket) -> list[Request]:
 
 
 def compare_restores(ours: FilledBucket, theirs: FilledBucket, work_dir: Path) -> list[Result]:
-    """Run each command once with each version. The times include the start of Python and compiling the rules."""
+    """Run each command once with each version. The times include the start of Python and compiling the rules.
+
+    The segments have up to 30 blocks, as in a running world, and verifying does not replay. Near 100% of a core, CPU
+    time is the limit. The server and the proxy share the cores, which costs the release more because of its 30,000
+    requests.
+    """
     results = []
     for command in COMMANDS:
         seconds, cpu_seconds = asyncio.run(time_command(command, ours, work_dir))

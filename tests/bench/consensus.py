@@ -64,6 +64,9 @@ def compare_with_cometbft(work_dir: Path, quick: bool) -> list[Result]:
     At a steady rate, single actions are evenly spaced for 4 s, over up to 1,000 WebSockets, or 32 for the peer. Our
     latency ends with the receipt. The peer's ends when one validator announces the block's height to a single
     subscriber.
+
+    All rounds use the same world, which grows to about 300,000 actions. Our later rounds are slower, because nearly
+    every action then rewrites its own page of the receipt index. CometBFT's transaction index is turned off.
     """
     version = read_image_python_version()
     python, idle = prepare_python(version), IdleMeter()

@@ -302,7 +302,11 @@ def check_pace(windows: Sequence[Usage], *, worlds: int, status_age: float) -> N
 
 
 def measure_reactions(cluster: Cluster, sizes: Sizes) -> Reactions:
-    """Edit Worlds from all over the fleet. Then revoke keys in the last Worlds, which a first pass reaches last."""
+    """Edit Worlds from all over the fleet. Then revoke keys in the last Worlds, which a first pass reaches last.
+
+    While Worlds of the large fleet are edited, two cores are fully used, and the operator waits for a core for a third
+    of the time. The times include this wait.
+    """
     namespaces = cluster.namespaces
     stride = max(1, len(namespaces) // sizes.edits)
     edits = [time_edit(cluster, namespaces[number * stride % len(namespaces)]) for number in range(sizes.edits)]

@@ -1,4 +1,8 @@
-"""A real API server with the chart and the operator process of one version, and the stand-in for its Worlds."""
+"""A real API server with the chart and the operator process of one version, and the stand-in for its Worlds.
+
+etcd does not sync to disk. Priority and fairness is off, and so is admission for ServiceAccounts, quotas, LimitRanges
+and Pod Security. The chart's limits are not enforced.
+"""
 
 from __future__ import annotations
 

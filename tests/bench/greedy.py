@@ -48,6 +48,9 @@ def measure_greedy(work_dir: Path, quick: bool) -> list[Result]:
 
     The busy agent submits 120 expensive calls at once, in each of seven rounds. Both versions run the same module under
     protocol version 5. Building the peer at the first run needs Rust and the git history.
+
+    An honest action that arrives during the turn of the greedy players still waits for that block. Release 0.3.0 is the
+    peer because it throttles no agent.
     """
     source = work_dir / "race.py"
     source.write_text(RULES, encoding="utf-8")

@@ -32,6 +32,11 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     The same agents also use a protected world of the current version, where each has its own client, TLS connection and
     ticket. It is compared with the open world, in which each agent has its own client too. In both, the agents are
     spread over all validators.
+
+    The peer has its own client and Rust extension. The CPU time of the agents' process counts against the rate, because
+    it shares the cores. After a long pause between rounds, that process needs about 6 s to reopen 1,000 TLS
+    connections, which is also the client's time limit for a handshake. A client that exceeds it connects again during
+    the timed part, and the ratio of such a pair falls to about 0.3.
     """
     rounds, population, steps = (2, 20, 1) if quick else (7, 1_000, 5)
     options = {

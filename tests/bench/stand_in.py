@@ -3,6 +3,10 @@
 It watches the objects that the operator creates. Each pod gets a loopback address of its own, on which this process
 answers as its node. The Worlds are frozen until they are told to live: then their heights rise, and their Leases are
 renewed on the API server. Any error ends the process, so that a benchmark never measures a half-dead fleet.
+
+Pods are only marked as ready: none is scheduled, no volume is bound, and the module is built only once. A node's signed
+status rises by two heights a second, without blocks. Each World's Leases are renewed 21 times a minute, also for 0.2.0,
+whose nodes wrote 35. The nodes' watches are left out. No node fails or hangs, and no World uses TLS or a bucket.
 """
 
 from __future__ import annotations

@@ -32,6 +32,8 @@ def measure_study(work_dir: Path, quick: bool) -> list[Result]:
 
     Each turn commits an action that writes a row and emits a public event. An untimed study builds the rules first,
     because a fixed cost would improve the ratio. The two sizes alternate in five pairs.
+
+    A view or an event that lists all agents would scale worse, because it makes every prompt longer.
     """
     few, many, pairs = (2, 4, 1) if quick else (100, 1000, 5)
     rules = work_dir / "work.py"

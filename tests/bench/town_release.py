@@ -103,6 +103,9 @@ class Comparison:
 
         Both versions replay the release's history, and so the module that the release has built. This version also
         replays its own history of the same actions.
+
+        Its own history divides the actions into other blocks, so that rate uses the number of blocks in the release's
+        history.
         """
         population, actions = (town.QUICK_POPULATION, town.QUICK_POPULATION) if self._quick else (1_000, 12_000)
         with ExitStack() as stack:

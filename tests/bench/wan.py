@@ -3,6 +3,9 @@
 The cases of one stage run at the same time, because they mostly wait for their links. A case that needs the cores has
 a stage of its own. The variable WAN_CASES selects cases by the beginnings of their names, such as
 ``burst,commit-lease``.
+
+Append ``-lease`` or ``-turns`` to a name to run it only with a lease or only without one. All cases together take about
+10 minutes, and a case that takes over five minutes fails.
 """
 
 from __future__ import annotations

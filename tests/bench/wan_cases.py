@@ -192,6 +192,9 @@ def commit_burst(trial: Trial, *, goal: float, max_leader_changes: int | None) -
     Twenty single actions come first on a lossy link, so that TCP has seen some loss. The bytes are those of all IP
     packets between the validators, until the links are quiet again. Without a lease, validators take turns anyway, so
     failed rounds are counted instead of leader changes.
+
+    The bytes include lost packets. They are compared with sending each action to three peers, as gossip and in a block,
+    which takes 7 MB.
     """
     count, warm_up = (BATCH, 1) if trial.quick else (BURST_ACTIONS, 20 if trial.shape.loss_percent else 3)
     registered = VALIDATORS if trial.quick else PLAIN_AGENTS

@@ -2,6 +2,13 @@
 
 The Worlds `whole`, `validator`, `gateway` and `nothing` are named after the part that they lose. `quorum` loses two of
 four validators, and `backup` its object store. `hibernated` and `deleted` are stopped on purpose.
+
+A real Prometheus recorded a power loss with and without the operator, and a drain while the operator is down. The cases
+with only the operator or only the nodes leave out the other's series. If you change the metrics that the rules use,
+record the outages again.
+
+The files alerts*_test.yaml have composed series instead: all warnings, full disks, invalid Worlds, and outages that
+last for hours. In `make long`, tests/e2e/test_world.py has Prometheus evaluate the rules live.
 """
 
 from __future__ import annotations

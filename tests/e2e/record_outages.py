@@ -4,6 +4,8 @@ Usage: python -m tests.e2e.record_outages CLUSTER
 
 The argument names a local cluster that has the operator installed, and that serves no other purpose: the script cuts
 the power of its second node, and moves its operator. It takes about 25 minutes.
+
+Run it with PYTHONPATH=hack/cluster.
 """
 
 from __future__ import annotations

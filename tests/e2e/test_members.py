@@ -1,4 +1,8 @@
-"""Membership changes in a running world: user-created Validators, state sync, and governance keys."""
+"""Membership changes in a running world: user-created Validators, state sync, and governance keys.
+
+`E2E_BLOCKS=20000 make e2e LONG=1 ARGS='-k long_world'` measures the time until a fifth validator votes in a world with
+a long history.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A shared world in which one party is a World on the cluster and the others are hosts on its network."""
+"""A shared world in which one party is a World on the cluster and the others are hosts on its network.
+
+E2E_AWAY_SECONDS sets the duration of a party's absence, and E2E_EARLIER=/other/node upgrades the hosts from another
+checkout. For example: `E2E_AWAY_SECONDS=3600 make e2e LONG=1 ARGS='-k long_absence'`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 # What production clusters have and a new one lacks. Cluster.make_untidy fills in the variables.
 #
+# Our images point to a mirror, their memory requests change, and each pod gets a first container that never exits. One
+# machine has no room, and the local provider's CA has no key usage. In a test, use `own_container`,
+# `Cluster.build_images` and `Cluster.first_machine`.
+#
 # Admission changes pods as a registry mirror, an autoscaler and a service mesh do.
 apiVersion: $admission_api
 kind: MutatingAdmissionPolicy

@@ -3,6 +3,9 @@
 Our current tests change together with the code, so they cannot notice that a released behavior has changed. This
 program extracts the release into a temporary directory, replaces the product in it with links to this checkout, and
 runs pytest there. The tests, their helpers, the manual and the examples stay those of the release.
+
+``--tests tests/unit/agentworld/test_world.py`` runs one of the release's files. If you move a private module that the
+release's tests import, add it to ``MOVED`` in plugin.py.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ We therefore instrument the interpreter's functions only once, and compile witho
 counts its own fuel and stack, so its results do not depend on the compiler.
 
 The unoptimized code has a cache of its own. Subprocesses and the tests of other directories never read that cache.
+
+If a test file computes for seconds in a module, add it to ``OPTIMIZED``.
 """
 
 from __future__ import annotations

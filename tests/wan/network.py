@@ -7,6 +7,8 @@ The routes force CUBIC, because not every machine has BBR, which would hide most
 
 Use this module only inside the namespaces of ``isolation``. The kernel then removes the hosts and the emulator,
 however the run ends.
+
+The emulator needs /dev/net/tun. It does not reorder packets, and the links of a host do not share an uplink.
 """
 
 from __future__ import annotations

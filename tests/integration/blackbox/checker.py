@@ -46,7 +46,8 @@ ALLOWED_GROWTH = {"memory": 16, "disk": 176, "descriptors": 16}
 """Allowed growth of the peak usage from the first half of a run to the second, on top of 10% (MiB, or descriptors).
 
 The block log is pruned in segments of 16 MiB, each of which releases blobs of twice that size. Deleted small blobs
-leave the disk only when their pack of 128 MiB is full.
+leave the disk only when their pack of 128 MiB is full. Disk usage therefore levels off only in a run that writes
+several times the allowed growth.
 """
 # These faults leave all nodes running and connected, so the world must keep committing blocks while they last.
 OVERLOAD_KINDS = ("expensive", "beat", "starve")

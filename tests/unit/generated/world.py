@@ -5,6 +5,9 @@ This file also runs with the source of a release, to print the content of `relea
     PYTHONPATH=/path/to/release/node python -m tests.unit.generated.world > tests/unit/generated/released_hashes.json
 
 It and the files that it imports therefore need a fallback for each name that has changed since that release.
+
+The file holds block hashes for protocol versions 0 to 3, computed by the source of version 0.1.0. If they differ after
+a change of the kernel, the change breaks existing worlds. Record them again only after a change of the generator.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""An answer about history that is empty or shorter than its question says why, and a time can stand for a height."""
+"""An answer about history that is empty or shorter than its question says why, and a time can stand for a height.
+
+`QUESTION_SEEDS=50 make unit ARGS='-k random_questions'` asks more random questions.
+"""
 
 from __future__ import annotations
 
