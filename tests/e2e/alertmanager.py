@@ -37,7 +37,13 @@ def alertmanager_root() -> Path:
 
 def load_alertmanager(cluster: Cluster) -> None:
     """Build the image ALERTMANAGER, which listens on port 9093, and load it."""
-    from_scratch(ALERTMANAGER, alertmanager_root(), ["--entrypoint", json.dumps(alertmanager_command(":9093"))])
+    root, entry_point = alertmanager_root(), json.dumps(alertmanager_command(":9093"))
+    if cluster.provider == "kind":
+        dockerfile = f"FROM scratch\nCOPY . /\nENTRYPOINT {entry_point}\n"
+        command = ["docker", "build", f"--tag={ALERTMANAGER}", "--file=-", root]
+        subprocess.run(command, input=dockerfile, text=True, check=True, timeout=300)
+    else:
+        from_scratch(ALERTMANAGER, root, ["--entrypoint", entry_point])
     cluster.tool("load", ALERTMANAGER)
 
 

@@ -250,6 +250,17 @@ class Namespace:
         """Return the objects of the comma-separated ``kinds`` that match a label selector."""
         return self.cluster.api.find(kinds, self.name, selector)
 
+    def service_url(self, name: str) -> str:
+        """Return a URL of a Service that this machine can reach, and that does not go through the API server."""
+        service = self.get("service", name)
+        if self.cluster.provider == "kind":
+            node_port = kind_access.create_node_port_service(service)
+            self.apply(node_port)
+            node_port = self.get("service", node_port["metadata"]["name"])
+            return kind_access.node_port_url(node_port, self.cluster.first_machine())
+        spec = service["spec"]
+        return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
+
     def patch(self, kind: str, name: str, spec: Body) -> None:
         """Merge-patch an object's spec."""
         self.kubectl("patch", kind, name, "--type=merge", "-p", json.dumps({"spec": spec}))
@@ -422,14 +433,7 @@ class RunningWorld:
 
     def gateway_url(self) -> str:
         """Return a URL of the gateway's Service that does not go through the API server."""
-        service = self.namespace.get("service", f"{self.name}-gateway")
-        if self.namespace.cluster.provider == "kind":
-            node_port = kind_access.create_node_port_service(service)
-            self.namespace.apply(node_port)
-            node_port = self.namespace.get("service", node_port["metadata"]["name"])
-            return kind_access.node_port_url(node_port, self.namespace.cluster.first_machine())
-        spec = service["spec"]
-        return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
+        return self.namespace.service_url(f"{self.name}-gateway")
 
     def transfer(self, target: str) -> None:
         """Request a sequencer transfer to ``target`` by annotating the World."""

@@ -127,5 +127,8 @@ def test_readme_commands_replay_a_dead_letter(aurora: RunningWorld, unrestricted
         assert set(re.sub(r"\d+", "0", output).splitlines()) == set(re.sub(r"\d+", "0", shown).splitlines())
     assert aurora.status["deadLetters"] == 0
     # The validator is back, so the alert may have arrived as resolved.
-    received = metrics(f"http://{namespace.get('pod', 'alertmanager')['status']['podIP']}:9093")
-    assert sum(count for name, count in received.items() if name.startswith("alertmanager_alerts_received_total")) > 0
+    url, prefix = namespace.service_url("alertmanager"), "alertmanager_alerts_received_total"
+    wait_until(
+        "Alertmanager counts a received alert",
+        lambda: any(count for name, count in metrics(url).items() if name.startswith(prefix)),
+    )
