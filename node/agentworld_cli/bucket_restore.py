@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 
 from rich.text import Text
 
-from agentworld_cli.output import errors
+from agentworld_cli.output import errors, print_warning
 from agentworld_cli.progress import Advance, progress_bar
 from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.verifier import VerificationReport
@@ -136,7 +136,9 @@ class RestoreJob:
         secrets = {**bucket_secrets, **self.manifest_set.secrets}
         self._warn_of_missing_secrets(secrets)
         if self.world.spec.trust.entry and CA_BUNDLE_FILE not in self.manifest_set.secrets:
-            _warn(f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest")
+            print_warning(
+                f"the ConfigMap of {CA_BUNDLE_FIELD} was not given. Apply it together with the World's manifest"
+            )
         with self._reading_blocks("restoring") as advance:
             if self.from_snapshot:
                 await self._check_access_of_nodes()
@@ -168,7 +170,7 @@ class RestoreJob:
     def _reading_blocks(self, label: str) -> Iterator[Advance]:
         """Show a progress bar, and suggest another option if the history is long or turns out to be damaged."""
         if not self.from_snapshot and (height := self.plan.point.height) >= LONG_HISTORY_BLOCKS:
-            _warn(f"this reads all {height} blocks first. To start the world sooner, add --from-snapshot")
+            print_warning(f"this reads all {height} blocks first. To start the world sooner, add --from-snapshot")
         try:
             with progress_bar(label) as advance:
                 yield advance
@@ -200,7 +202,9 @@ class RestoreJob:
     def _warn_of_missing_secrets(self, given: Mapping[str, bytes]) -> None:
         needed = [*self.world.spec.secrets, *access_entries(self.world.spec)]
         if names := sorted({entry.name for entry in needed if entry.file_name not in given}):
-            _warn(f"the World needs Secrets that were not given. Apply them with its manifest: {listing(names)}")
+            print_warning(
+                f"the World needs Secrets that were not given. Apply them with its manifest: {listing(names)}"
+            )
 
 
 @asynccontextmanager
@@ -257,7 +261,7 @@ async def _plan(
         key_copy=None if keys is None else read_key_dir(keys),
     )
     for warning in plan.warnings:
-        _warn(warning)
+        print_warning(warning)
     return plan
 
 
@@ -295,14 +299,18 @@ async def _check_without_identity(
     source: BucketSource, documents: Sequence[tuple[str, object]], *, height: int | None
 ) -> None:
     for warning in (await check_restorable(source, height=height)).warnings:
-        _warn(warning)
+        print_warning(warning)
     if await source.sealed_keys(limit=1):
-        _warn("the keys and manifests were not checked. Add --identity FILE to check that the world can be restored")
+        print_warning(
+            "the keys and manifests were not checked. Add --identity FILE to check that the world can be restored"
+        )
     elif any(world.spec.backup.recipients for world in _worlds_in(documents)):
         remedy = "restore keys/ from a copy of the bucket, or start the world so that its nodes upload the keys again"
         raise NotFound(NO_KEY_BACKUP, field="spec.backup.recipients", remedy=remedy)
     else:
-        _warn(f"{NO_KEY_BACKUP}, so a restore needs your own copy of the keys and manifests, which was not checked")
+        print_warning(
+            f"{NO_KEY_BACKUP}, so a restore needs your own copy of the keys and manifests, which was not checked"
+        )
 
 
 @asynccontextmanager
@@ -331,7 +339,7 @@ async def open_bucket(
     ) as objects:
         genesis_id = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
-            _warn(
+            print_warning(
                 "anyone with write access to the bucket could have replaced the world in it. Compare its genesis hash,"
                 f" {genesis_id}, with the hash that you expect, or pass the expected hash with --genesis-hash"
             )
@@ -356,15 +364,11 @@ async def open_bucket_source(
 async def _warn_if_bucket_grew(source: BucketSource, plan: RestorePlan) -> None:
     """Warn if the bucket gained blocks during the restore, which means that the original world was still running."""
     if not plan.point.is_past and (height := await source.last_height()) > plan.point.height:
-        _warn(
+        print_warning(
             f"the bucket has grown to block {height}, so the original world seems to be running. If you start the"
             " restored world beside it, it stays a separate copy and never takes over the backup. To replace the"
             " original, stop it first"
         )
-
-
-def _warn(message: str) -> None:
-    errors.print(Text.assemble(("warning", "yellow"), f" {message}"))
 
 
 def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
@@ -412,7 +416,7 @@ def _find_ca_bundle(documents: Sequence[tuple[str, object]]) -> str:
     if path := os.environ.get("AWS_CA_BUNDLE"):
         bundle += parse_ca_bundle(read_file(Path(path), field="AWS_CA_BUNDLE"), "AWS_CA_BUNDLE")
     if worlds and not bundle:
-        _warn(f"only the system's CAs are trusted. Use -f to pass the ConfigMap of {CA_BUNDLE_FIELD}")
+        print_warning(f"only the system's CAs are trusted. Use -f to pass the ConfigMap of {CA_BUNDLE_FIELD}")
     return bundle
 
 

@@ -9,7 +9,7 @@ import typer
 from rich.text import Text
 
 from agentworld_cli.app import UnreadableOption
-from agentworld_cli.output import errors
+from agentworld_cli.output import errors, print_warning
 from agentworld_cli.progress import progress_bar
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import AMBIGUOUS, Bound, Moment, parse_bound
@@ -84,4 +84,7 @@ async def find_heights(source: WorldSource, start: Bound | None, to: Bound | Non
 
 def print_note(note: Note) -> None:
     """Print a note of the reader on standard error."""
-    errors.print(Text.assemble(("warning", "yellow"), f" {note.text}") if note.is_warning else Text(note.text, "dim"))
+    if note.is_warning:
+        print_warning(note.text)
+    else:
+        errors.print(Text(note.text, "dim"))

@@ -90,6 +90,11 @@ def print_error(error: AgentWorldError, output: Output) -> None:
         )
 
 
+def print_warning(message: str) -> None:
+    """Print a warning on standard error."""
+    errors.print(Text.assemble(("warning", "yellow"), f" {message}"))
+
+
 def roles_text(roles: Iterable[str]) -> str:
     """Format the roles of a member, without the long ``name=value`` entries that hold a party's address and key."""
     return ", ".join(role for role in roles if "=" not in role)

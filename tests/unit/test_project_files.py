@@ -40,7 +40,7 @@ def test_the_manual_builds_the_image_tag_that_the_chart_pulls() -> None:
     tags = {
         (str(page.relative_to(ROOT)), tag)
         for page in pages
-        for tag in re.findall(r"agent-world/[\w${}]+:(\d+\.\d+\.\d+)", read(page))
+        for tag in re.findall(r"(?:agent-world/[\w${}]+:|builtBy}'=)(\d+\.\d+\.\d+)", read(page))
     }
     assert tags, "no page shows how to build the images"
     assert {(page, tag) for page, tag in tags if tag != VERSION} == set()

@@ -64,7 +64,7 @@ class End:
 
     @property
     def warning(self) -> str:
-        """The doubt as a warning for a reader that goes on, or an empty text."""
+        """The doubt as a warning for a reader that does not stop at it, or an empty text."""
         return self.doubt and f"the source ends at height {self.height} and may lack newer blocks, because {self.doubt}"
 
 
