@@ -56,7 +56,11 @@ def aurora(cluster: Cluster) -> RunningWorld:
     namespace = Namespace(cluster, "aurora")
     namespace.create()
     create_counter_configmap(namespace)
-    namespace.apply(world("aurora", validators={"replicas": 4}, genesis={"modules": [COUNTER]}))
+    validators = {"replicas": 4}
+    if cluster.provider == "kind":
+        # kind's control plane requests almost a core. With two cores, the README's World would not fit beside this one.
+        validators["template"] = {"resources": {"requests": {"cpu": "10m"}}}
+    namespace.apply(world("aurora", validators=validators, genesis={"modules": [COUNTER]}))
     running = RunningWorld(namespace, "aurora")
     running.wait("it is initialized", lambda: namespace.is_true("aw", "aurora", "Initialized"))
     namespace.kubectl("delete", "configmap", "counter")

@@ -16,18 +16,20 @@ Body = dict[str, Any]
 PAUSE_IMAGE = "registry.k8s.io/pause:3.10"
 
 
-def create_node_port_service(service: Body) -> Body:
-    """Return a NodePort Service for the same pods. It is garbage-collected together with the original Service."""
-    metadata, port = service["metadata"], service["spec"]["ports"][0]
-    owner = {"apiVersion": "v1", "kind": "Service", "name": metadata["name"], "uid": metadata["uid"]}
+def create_node_port_service(owner: Body, *, selector: dict[str, str], port: int | str) -> Body:
+    """Return a NodePort Service that stands for a Service or a pod, and is garbage-collected together with it."""
+    metadata, is_pod = owner["metadata"], "containers" in owner["spec"]
+    kind = "Pod" if is_pod else "Service"
+    reference = {"apiVersion": "v1", "kind": kind, "name": metadata["name"], "uid": metadata["uid"]}
     return {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": f"{metadata['name']}-node-port", "ownerReferences": [owner]},
+        "metadata": {"name": f"node-port-{metadata['uid']}", "ownerReferences": [reference]},
         "spec": {
             "type": "NodePort",
-            "selector": service["spec"]["selector"],
-            "ports": [{"port": port["port"], "targetPort": port["targetPort"]}],
+            "selector": selector,
+            "ports": [{"port": 80, "targetPort": port}],
+            "publishNotReadyAddresses": is_pod,
         },
     }
 

@@ -253,13 +253,21 @@ class Namespace:
     def service_url(self, name: str) -> str:
         """Return a URL of a Service that this machine can reach, and that does not go through the API server."""
         service = self.get("service", name)
-        if self.cluster.provider == "kind":
-            node_port = kind_access.create_node_port_service(service)
-            self.apply(node_port)
-            node_port = self.get("service", node_port["metadata"]["name"])
-            return kind_access.node_port_url(node_port, self.cluster.first_machine())
         spec = service["spec"]
+        if self.cluster.provider == "kind":
+            return self._node_port_url(service, selector=spec["selector"], port=spec["ports"][0]["targetPort"])
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
+
+    def pod_url(self, pod: Body) -> str:
+        """Return a URL of a node's pod that this machine can reach. On kind, the pod's labels must be unique."""
+        if self.cluster.provider == "kind":
+            return self._node_port_url(pod, selector=pod["metadata"]["labels"], port=8080)
+        return f"http://{pod['status']['podIP']}:8080"
+
+    def _node_port_url(self, owner: Body, *, selector: dict[str, str], port: int | str) -> str:
+        service = kind_access.create_node_port_service(owner, selector=selector, port=port)
+        self.apply(service)
+        return kind_access.node_port_url(self.get("service", service["metadata"]["name"]), self.cluster.first_machine())
 
     def patch(self, kind: str, name: str, spec: Body) -> None:
         """Merge-patch an object's spec."""
@@ -428,8 +436,7 @@ class RunningWorld:
         """Return the direct URL of each validator pod, or with ``gateways`` of all the world's pods, by name."""
         which = "" if gateways else ",agentworld.dev/validator"
         pods = self.namespace.find("pods", f"agentworld.dev/world={self.name}{which}")
-        addresses = {pod["metadata"]["name"]: pod["status"].get("podIP") for pod in pods}
-        return {name: f"http://{address}:8080" for name, address in addresses.items() if address}
+        return {pod["metadata"]["name"]: self.namespace.pod_url(pod) for pod in pods if pod["status"].get("podIP")}
 
     def gateway_url(self) -> str:
         """Return a URL of the gateway's Service that does not go through the API server."""
