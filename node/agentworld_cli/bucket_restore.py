@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import os
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -268,7 +268,7 @@ async def _plan(
 @asynccontextmanager
 async def open_checked_bucket(
     url: str | None,
-    files: list[Path] | None,
+    documents: Sequence[tuple[str, object]],
     *,
     identity: Path | None,
     region: str,
@@ -279,7 +279,7 @@ async def open_checked_bucket(
 
     Without ``identity``, a warning names the parts that were not checked.
     """
-    documents, problem = documents_in(files or []), None
+    problem = None
     async with open_bucket(url, documents, region=region, genesis_hash=genesis_hash) as (source, _):
         try:
             if identity is not None:
@@ -349,15 +349,24 @@ async def open_bucket(
         )
 
 
-@asynccontextmanager
-async def open_bucket_source(
+def open_bucket_source(
     url: str | None, files: list[Path] | None, *, region: str, genesis_hash: str | None, up_to: int | None
-) -> AsyncIterator[WorldSource]:
-    """Open the bucket at ``url``, or else that of the World in ``files``, which may also hold the credentials.
+) -> AbstractAsyncContextManager[WorldSource]:
+    """Open the bucket at ``url``, or else that of the World in ``files``, which may also hold the credentials."""
+    return open_bucket_until(url, documents_in(files or []), region=region, genesis_hash=genesis_hash, up_to=up_to)
 
-    With ``up_to``, damage to the blocks after that height does not matter.
-    """
-    async with open_bucket(url, documents_in(files or []), region=region, genesis_hash=genesis_hash) as (source, _):
+
+@asynccontextmanager
+async def open_bucket_until(
+    url: str | None,
+    documents: Sequence[tuple[str, object]],
+    *,
+    region: str,
+    genesis_hash: str | None,
+    up_to: int | None,
+) -> AsyncIterator[WorldSource]:
+    """Open a bucket as ``open_bucket`` does. With ``up_to``, damage to the blocks after that height does not matter."""
+    async with open_bucket(url, documents, region=region, genesis_hash=genesis_hash) as (source, _):
         yield source.ending_at(up_to) if up_to else source
 
 

@@ -61,6 +61,11 @@ def set_endpoint_finder(finder: Callable[[str], Endpoint | None] | None) -> None
     _endpoint_finders[:] = [] if finder is None else [finder]
 
 
+def get_endpoint_finder() -> Callable[[str], Endpoint | None] | None:
+    """Return the function that ``set_endpoint_finder`` has set, to pass it on to another process."""
+    return next(iter(_endpoint_finders), None)
+
+
 def find_replacement(url: str) -> Endpoint | None:
     """Return the endpoint that takes the place of ``url`` for the next request, or None."""
     return _endpoint_finders[0](url) if _endpoint_finders else None

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from agentworld.sources import open_source
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.options import (
     DEFAULT_GATEWAY,
@@ -20,9 +20,14 @@ from agentworld_cli.options import (
     SourceArgument,
 )
 from agentworld_cli.progress import catch_up, progress_bar
+from agentworld_cli.sources import open_source
 from agentworld_cli.verification import new_sandbox, print_verification_report
 from agentworld_client.audit.archive import ArchiveSource
-from agentworld_client.audit.verifier import BundleStore, Verifier
+from agentworld_client.audit.parallel import ParallelVerifier
+from agentworld_client.audit.range_workers import WorkerSetup
+from agentworld_client.credentials import get_endpoint_finder
+
+MAX_JOBS = 256
 
 
 @command(app)
@@ -45,6 +50,12 @@ async def verify(
     store: Annotated[
         Path | None, typer.Option("--store", metavar="DIR", help="Directory in which to cache fetched blocks.")
     ] = None,
+    jobs: Annotated[
+        int | None,
+        typer.Option(
+            "--jobs", min=1, max=MAX_JOBS, help="Number of processes. Default: one for each core, as memory allows."
+        ),
+    ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
     bucket: BucketOption = None,
     filename: CredentialFiles = None,
@@ -56,6 +67,9 @@ async def verify(
     Only the genesis document is trusted; pin its hash with --genesis-hash. On failure, the command names the first
     invalid height with its object and field, and with --replay the first action whose result differs.
     A replay also checks that each accepted action has its agent's key of that time, and lists the key changes.
+
+    Several processes verify the ranges between the source's snapshots. The result is the same as with --jobs 1.
+    With --from, the JSON output has prev_block_hash, which must equal block_hash in an audit of the heights before.
 
     A bucket also gets the checks of `agentworld restore`. Its keys and manifests are checked only with --identity.
 
@@ -71,26 +85,26 @@ async def verify(
         raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
     # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
     if bucket is not None or filename or region or identity or (source or "").startswith("s3://"):
-        from agentworld_cli.bucket_restore import open_checked_bucket  # slow to import
+        from agentworld_cli.bucket_restore import open_bucket_until, open_checked_bucket  # slow to import
+        from agentworld_supervisor.manifests import documents_in
 
+        url, documents = bucket or source, documents_in(filename or [])  # a pipe can be read only once
         opening = open_checked_bucket(
-            bucket or source, filename, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
+            url, documents, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
         )
+        reopen = partial(open_bucket_until, url, documents, region=region, up_to=up_to)
     else:
-        opening = open_source(source or gateway)
+        reopen = partial(open_source, source or gateway)
+        opening = reopen()
     async with opening as world_source:
-        verifier = Verifier(
-            await world_source.genesis(),
-            replay=replay,
-            store=None if store is None else BundleStore(store),
-            trusted_genesis=genesis_hash,
-            sandbox=new_sandbox() if replay else None,
-        )
+        setup = WorkerSetup(reopen, new_sandbox if replay else None, store, get_endpoint_finder())
+        verifier = ParallelVerifier(await world_source.genesis(), setup, jobs=jobs, trusted_genesis=genesis_hash)
         warning = await catch_up(world_source, up_to)
         with progress_bar("replaying" if replay else "verifying") as advance:
             report = await verifier.verify(world_source, start=start, up_to=up_to, progress=advance)
         if isinstance(world_source, ArchiveSource):
             world_source.check_rest(verifier.chain)
+    link = {"prev_block_hash": verifier.prev_block_hash} if start > 1 else {}
     return Answer(
-        report.as_dict() | warning, lambda: print_verification_report(report, pinned=genesis_hash is not None)
+        report.as_dict() | link | warning, lambda: print_verification_report(report, pinned=genesis_hash is not None)
     )

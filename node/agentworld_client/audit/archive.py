@@ -335,7 +335,12 @@ class ArchiveSource:
         recent_blobs: dict[str, bytes] = {}
         size = 0
         for height in range(max(start, 1), min(start + limit, self.header.height + 1)):
-            bundle, blobs = self._read_block(height)
+            try:
+                bundle, blobs = self._read_block(height)
+            except ArchiveDamaged:
+                if not bundles:
+                    raise
+                break  # an earlier block may be invalid too, and the call that starts here raises this error
             bundles.append(bundle)
             recent_blobs.update(blobs)
             size += sum(map(len, blobs.values()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from dataclasses import replace
 
 from agentworld_client.errors import VerificationFailed, is_read_failure
 from agentworld_client.fetch_ahead import fetch_ahead
@@ -16,6 +17,7 @@ from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapsh
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory_chain import share_entries
 from agentworld_core.messages import BlockBundle, Directory, Genesis
+from agentworld_core.world.modules.sandbox import Sandbox
 
 _log = logging.getLogger(__name__)
 
@@ -80,6 +82,15 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int, *, st
                     raise
                 _log.warning("starting from an earlier state: %s", error)
     return chain_from_genesis(genesis)
+
+
+async def chain_at_snapshot(
+    source: WorldSource, genesis: Genesis, height: int, *, sandbox: Sandbox | None
+) -> ChainState | None:
+    """Return the verified chain at the snapshot of exactly this height, or None if the source lacks a part of it."""
+    bundles = await source.blocks(height, limit=1)
+    chain = await _load_chain(source, genesis, bundles[0], height) if bundles else None
+    return None if chain is None else replace(chain, sandbox=sandbox)
 
 
 async def _load_chain(source: WorldSource, genesis: Genesis, bundle: BlockBundle, height: int) -> ChainState | None:

@@ -236,16 +236,28 @@ class Verifier:
             chain = await chain_before(source, self.genesis, start - 1, strict=True)
             self.chain = dataclasses.replace(chain, sandbox=self._sandbox)
             self._first_height = self.chain.height + 1
-        while self.chain.height < target_height:
-            if not await self._verify_cached(source) and not await self._verify_next_page(
-                source, target_height, progress
-            ):
-                message = f"the source reports height {announced} but does not serve this block"
-                raise VerificationFailed(message, height=self.chain.height + 1, place="blocks")
-            progress(self.chain.height, target_height)
+        await self._verify_range(
+            source, start, target_height, announced=announced, progress=lambda height: progress(height, target_height)
+        )
         if tip is not None and self.chain.height == tip.height:
             self.check_tip(tip)
         return self.report()
+
+    async def _verify_range(
+        self, source: WorldSource, _start: int, end: int, /, *, announced: int, progress: Callable[[int], None]
+    ) -> None:
+        """Verify all blocks of a call of ``verify``. ``ParallelVerifier`` shares this work with other processes."""
+        await self._verify_until(source, end, announced=announced, progress=progress)
+
+    async def _verify_until(
+        self, source: WorldSource, end: int, *, announced: int, progress: Callable[[int], None]
+    ) -> None:
+        """Advance the chain to the height ``end``. ``announced`` is the latest height that the source claims."""
+        while self.chain.height < end:
+            if not await self._verify_cached(source) and not await self._verify_next_page(source, end, progress):
+                message = f"the source reports height {announced} but does not serve this block"
+                raise VerificationFailed(message, height=self.chain.height + 1, place="blocks")
+            progress(self.chain.height)
 
     def check_tip(self, tip: Tip) -> None:
         """Raise VerificationFailed unless the block hash and state root in ``tip`` match the last verified block."""
@@ -304,18 +316,17 @@ class Verifier:
             archive_engine=self._archive_engine,
         )
 
-    async def _verify_next_page(
-        self, source: WorldSource, target_height: int, progress: Callable[[int, int], None]
-    ) -> int:
-        """Fetch, verify and cache the next page of blocks up to the target height, and return their number."""
-        missing = target_height - self.chain.height
-        bundles = (await source.blocks(self.chain.height + 1, limit=min(page_size(source), missing)))[:missing]
+    async def _verify_next_page(self, source: WorldSource, end: int, progress: Callable[[int], None]) -> int:
+        """Fetch, verify and cache the next page of blocks up to the height ``end``, and return their number."""
+        # A page ends at a multiple of its size, so a verifier that has started at a snapshot reads the same pages.
+        limit = min(end - self.chain.height, page_size(source) - self.chain.height % page_size(source))
+        bundles = (await source.blocks(self.chain.height + 1, limit=limit))[: end - self.chain.height]
         with verifying_ahead(bundles if self.replay else (), self.genesis.world_id) as verified:
             for bundle in bundles:
                 await self._verify_block(bundle, source, next(verified, None))
                 if self._store is not None:
                     self._store.put(bundle)
-                progress(self.chain.height, target_height)
+                progress(self.chain.height)
         self._fetched += len(bundles)
         return len(bundles)
 

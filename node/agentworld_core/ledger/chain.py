@@ -199,6 +199,11 @@ def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox |
     )
 
 
+def links_of(chain: ChainLinks) -> ChainLinks:
+    """Return the head of a chain alone, even if it is a ChainState."""
+    return ChainLinks(**{item.name: getattr(chain, item.name) for item in fields(ChainLinks)})
+
+
 def without_state(links: ChainLinks) -> ChainState:
     """Return a ChainState with an empty world state, for a node that stores blocks but does not execute them.
 

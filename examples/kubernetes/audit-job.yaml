@@ -1,0 +1,32 @@
+# Replays the World aurora in four parts. The ConfigMap `audit` has GENESIS and HEIGHT; see docs/operations/auditing.md.
+apiVersion: batch/v1
+kind: Job
+metadata: {name: audit}
+spec:
+  completionMode: Indexed
+  completions: 4
+  parallelism: 4
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: audit
+          image: localhost/agent-world/node:0.6.0
+          command:
+            - sh
+            - -c
+            - >-
+              exec agentworld verify --replay --genesis-hash "$GENESIS" --output json
+              --from $((JOB_COMPLETION_INDEX * HEIGHT / PARTS + 1))
+              --to $(((JOB_COMPLETION_INDEX + 1) * HEIGHT / PARTS))
+          envFrom: [{configMapRef: {name: audit}}]
+          env:
+            - {name: PARTS, value: "4"}  # equal to `completions`
+            - {name: AGENTWORLD_GATEWAY, value: "http://aurora-gateway:8080"}
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+            limits: {cpu: "4", memory: 2Gi}  # each pod starts as many jobs as its limits allow
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
