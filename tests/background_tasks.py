@@ -49,6 +49,7 @@ NODE = {
     "old-snapshots": (
         "unit/node/sync/test_old_snapshots.py::test_upgraded_node_computes_the_old_snapshots_in_the_background"
     ),
+    "event-index": "unit/node/ledger/test_row_index.py::test_an_old_directory_gets_its_index_in_the_background",
     "disk": _WORK + "test_a_growing_node_reports_when_it_will_be_full",
     "watch-ledger": (
         "unit/node/test_node.py::TestShutdown::test_sequencer_with_a_failed_disk_releases_the_lease_immediately"

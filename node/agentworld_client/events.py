@@ -160,7 +160,7 @@ class EventFilter:
 
         Every matching event is indexed under one of the names and one of the ids. An empty set means no restriction.
         """
-        if self.row is not None:  # the index has no rows
+        if self.row is not None:  # ``index_of`` has no rows
             return frozenset(ROW_EVENTS), frozenset(filter(None, [self.agent]))
         # The index has only prefixes that end at a dot, so a pattern is cut back to its last dot.
         names = {kind[:-1].rpartition(".")[0] + "." if kind.endswith("*") else kind for kind in self.kinds}

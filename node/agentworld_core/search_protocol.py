@@ -15,6 +15,11 @@ MAX_FOUND_BLOCKS = 64
 MAX_SPANS = 1024
 MAX_COUNTED_BLOCKS = 256 * 1024
 MAX_REQUEST_BYTES = 16 * 1024
+ROW_MARKER = ","
+"""Precedes the key of a row among the ``kinds`` of a search. No kind of a filter contains a comma.
+
+A peer without an index of rows takes the key for one more event name, and so returns all blocks that change any row.
+"""
 
 
 @message(95, "find_blocks")
@@ -24,7 +29,8 @@ class FindBlocks:
     world_id: Id
     start: U64
     end: U64  #: the height after the range
-    #: event names, or prefixes that end with a dot; empty for all events
+    #: event names, or prefixes that end with a dot; empty for all events. If entries start with a comma, a block must
+    #: also change one of these rows: ``TABLE/KEY``, a prefix that ends with a slash, or ``*`` for a rollback
     kinds: Annotated[tuple[LongText, ...], items_up_to(MAX_SEARCH_KEYS)]
     agent: Id | None  #: an agent that has caused an event or is named in it
 

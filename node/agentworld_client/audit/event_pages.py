@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection
-from typing import Any
+from collections.abc import AsyncIterator, Collection, Sequence
+from typing import Any, cast
 
 from agentworld_client.audit.archive import RECEIPTS_LIMIT
 from agentworld_client.audit.checkpoint import page_size
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.json_format import event_document, events_document
 from agentworld_client.query.reader import Page
+from agentworld_client.search_keys import search_keys
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import NotFound
@@ -29,18 +30,27 @@ async def read_pages(
     """
     start = heights.start
     while start < heights.stop:
-        bundles = await source.blocks(start, limit=min(page_size(source), heights.stop - start))
-        if not bundles or [bundle.block.height for bundle in bundles] != [*range(start, start + len(bundles))]:
-            raise NotFound("block not found in the source", field="height", value=start)
+        bundles, start = await _find_blocks(source, wanted, range(start, heights.stop))
         blocks, size = [], 0
         for bundle in bundles:
             if (block := await _read_block(source, bundle, wanted, unused_kinds)) is not None:
                 blocks.append(block)
                 size += sum(segment.size_bytes for segment in bundle.block.segments)
-            if size >= PAGE_JOURNAL_BYTES or bundle is bundles[-1]:
+            if size >= PAGE_JOURNAL_BYTES and bundle is not bundles[-1]:
                 yield blocks, bundle.block.height + 1
                 blocks, size = [], 0
-        start += len(bundles)
+        yield blocks, start
+
+
+async def _find_blocks(source: WorldSource, wanted: EventFilter, heights: range) -> tuple[Sequence[BlockBundle], int]:
+    """Return the next blocks that may match, through the source's index if it has one, and the height after them."""
+    if hasattr(source, "find_blocks") and (found := await source.find_blocks(search_keys(wanted), heights)):
+        return cast("tuple[Sequence[BlockBundle], int]", found)
+    start = heights.start
+    bundles = await source.blocks(start, limit=min(page_size(source), len(heights)))
+    if not bundles or [bundle.block.height for bundle in bundles] != [*range(start, start + len(bundles))]:
+        raise NotFound("block not found in the source", field="height", value=start)
+    return bundles, start + len(bundles)
 
 
 async def _read_block(

@@ -18,7 +18,8 @@ from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.events import EventFilter, EventKeys
+from agentworld_client.events import EventFilter
+from agentworld_client.search_keys import search_keys
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.api.connections import NoTurn, connection_of, pieces, write_piece
 from agentworld_node.api.limits import (
@@ -179,13 +180,9 @@ def _render_fetched_blocks(
 def _read_local_blocks(
     ledger: Ledger, start: int, end: int, event_filter: EventFilter, max_blocks: int
 ) -> tuple[list[tuple[int, bytes]], int, int]:
-    """Search the local ledger for blocks that match a filter. The result has the same form as in ``_read_blocks``.
-
-    Blocks that were read but did not match are added to the event index, so that later searches can skip them.
-    """
+    """Search the local ledger for blocks that match a filter. The result has the same form as in ``_read_blocks``."""
     matches: list[tuple[int, bytes]] = []
-    non_matches: list[tuple[int, EventKeys]] = []
-    heights, next_height = find_heights(ledger, event_filter.keys, heights=range(start, end), limit=max_blocks)
+    heights, next_height = find_heights(ledger, search_keys(event_filter), heights=range(start, end), limit=max_blocks)
     for count, height in enumerate(heights, 1):
         try:
             block = BlockRenderer(ledger.lazy_block_events(height))
@@ -193,14 +190,10 @@ def _read_local_blocks(
             if count == 1:
                 raise
             return matches, height, count  # send the earlier blocks first; the next call raises the error
-        text = block.render(event_filter)
-        if text is None:
-            non_matches.append((height, block.keys))
-        else:
+        if (text := block.render(event_filter)) is not None:
             matches.append((height, text))
             if len(text) > READ_BATCH_BYTES / READ_BATCH_BLOCKS:
                 return matches, height + 1, count  # a large block ends the batch
-    ledger.index_events(non_matches)
     return matches, next_height, len(heights)
 
 

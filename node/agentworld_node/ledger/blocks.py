@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 
 import cbor2
 
-from agentworld_client.events import EventKeys, keys_of
+from agentworld_client.search_keys import SearchKeys, index_keys
 from agentworld_client.short_ids import MAX_CANDIDATES, AmbiguousId, key_range
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import decode, encode
@@ -112,10 +112,10 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
         world.index_events([(block.height, event_keys(bundle, events))])
 
 
-def event_keys(bundle: BlockBundle, events: Iterable[WorldEvent]) -> EventKeys:
+def event_keys(bundle: BlockBundle, events: Iterable[WorldEvent]) -> SearchKeys:
     """Return the keys under which a block with these events is in the event index."""
     actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
-    return keys_of((event.kind, event.payload, actors.get(event.caused_by)) for event in events)
+    return index_keys((event.kind, event.payload, actors.get(event.caused_by)) for event in events)
 
 
 def put_parts(world: WorldFile, bundle: BlockBundle, results: Sequence[bytes], receipts: Sequence[Receipt]) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from agentworld_client.events import EventKeys
+from typing import TYPE_CHECKING
+
+from agentworld_client.search_keys import SearchKeys
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle
-from agentworld_core.search_protocol import MAX_FOUND_BLOCKS, FindBlocks, FoundBlocks
-from agentworld_node.ledger.blocks import event_keys
-from agentworld_node.ledger.ledger import Ledger
+from agentworld_core.search_protocol import MAX_FOUND_BLOCKS, ROW_MARKER, FindBlocks, FoundBlocks
+
+if TYPE_CHECKING:  # a command that reads a data directory does not have to import the ledger
+    from agentworld_node.ledger.ledger import Ledger
+    from agentworld_node.storage.world_file import WorldFile
 
 SEARCH_BATCH_BLOCKS = 16 * 1024
 """The number of index entries that are searched in one step."""
@@ -23,27 +27,29 @@ BYTES_PER_REQUEST = 512 * 1024
 
 
 def find_heights(
-    ledger: Ledger, keys: EventKeys, *, heights: range, limit: int, steps: int = 1
+    index: Ledger | WorldFile, keys: SearchKeys, *, heights: range, limit: int, steps: int = 1
 ) -> tuple[list[int], int]:
     """Return the first heights whose blocks may have events with these keys, and the height to resume at."""
     step_blocks = max(1, SEARCH_BATCH_BLOCKS // max(1, sum(map(len, keys)) // KINDS_PER_STEP))
     end = min(heights.stop, heights.start + steps * step_blocks)
     found = list[int]()
     for start in range(heights.start, end, step_blocks):
-        found += ledger.heights_with(keys, start, min(end, start + step_blocks), limit=limit - len(found))
+        found += index.heights_with(keys, start, min(end, start + step_blocks), limit=limit - len(found))
         if len(found) == limit:
             return found, found[-1] + 1
     return found, end
 
 
 def find_blocks(ledger: Ledger, request: FindBlocks) -> FoundBlocks:
-    """Search for a peer, and index the blocks that have no entry. Raises NotFound without the range's first block."""
+    """Search for a peer. Raises NotFound without the range's first block."""
     wanted = range(request.start, min(request.end, ledger.height + 1))
     if not ledger.first_height <= wanted.start < wanted.stop:
         raise NotFound("block not found on this node", field="start", value=request.start)
-    keys = (set(request.kinds), set(filter(None, [request.agent])))
+    rows = {name.removeprefix(ROW_MARKER) for name in request.kinds if name.startswith(ROW_MARKER)}
+    kinds = {name for name in request.kinds if not name.startswith(ROW_MARKER)}
+    keys = SearchKeys(kinds, set(filter(None, [request.agent])), rows)
     heights, end = find_heights(ledger, keys, heights=wanted, limit=MAX_FOUND_BLOCKS, steps=STEPS_PER_REQUEST)
-    bundles, entries, size = list[BlockBundle](), list[tuple[int, EventKeys]](), 0
+    bundles, size = list[BlockBundle](), 0
     for height in heights:
         if size >= BYTES_PER_REQUEST:
             end = height
@@ -52,13 +58,7 @@ def find_blocks(ledger: Ledger, request: FindBlocks) -> FoundBlocks:
         if bundle is None:
             raise NotFound("block not found on this node", field="height", value=height)
         size += len(encode(bundle)) + journal_bytes(bundle)
-        if not ledger.is_indexed(height):
-            present = event_keys(bundle, ledger.lazy_journal(height)[1])
-            entries.append((height, present))
-            if any(names and names.isdisjoint(found) for names, found in zip(keys, present, strict=True)):
-                continue
         bundles.append(bundle)
-    ledger.index_events(entries)
     return FoundBlocks(end, tuple(bundles))
 
 

@@ -21,14 +21,13 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.events import EventKeys
 from agentworld_client.json_format import lazy_events_document
+from agentworld_client.search_keys import SearchKeys
 from agentworld_client.status import FuelUse
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.os_errors import exhaustion_error
@@ -658,28 +657,23 @@ class Ledger:
             receipts = decode_receipts(self._required_blob(bundle.block.receipts_root))
         return lazy_events_document(bundle, iter_events(bundle.block.segments, self._required_blob), receipts)
 
-    def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
+    def heights_with(self, keys: SearchKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
-        ``keys`` holds the event names and the agent ids to search for. This only consults the event index, and can
-        return false positives. Raises NotFound if ``start`` is below the oldest block on this node.
+        This only consults the event index, and can return false positives. Raises NotFound if ``start`` is below the
+        oldest block on this node.
         """
         heights = self._world.heights_with(keys, start, end, limit=limit)
         self._check_not_pruned(start)  # checked after the query, because blocks may be pruned while it runs
         return heights
 
-    def index_events(self, entries: Sequence[tuple[int, EventKeys]]) -> None:
-        """Add blocks that have no entry yet to the event index, given their heights and event keys.
+    def unindexed_heights(self, start: int, end: int, *, limit: int) -> list[int]:
+        """Return up to ``limit`` heights in the range ``[start, end)`` whose blocks lack an entry in the index."""
+        return self._world.unindexed_heights(start, end, limit=limit)
 
-        This is best effort: the entries are dropped if the database is full, locked or has failed.
-        """
-        if entries and not self.write_problem and self.failure is None:
-            with suppress(AgentWorldError), self._world.without_waiting():
-                self._world.index_events(entries)
-
-    def is_indexed(self, height: int) -> bool:
-        """Return whether the block at a height has an entry in the event index."""
-        return self._world.is_indexed(height)
+    def index_events(self, entries: Sequence[tuple[int, SearchKeys]]) -> None:
+        """Add blocks to the event index, given their heights and keys. Call this through ``persistence.write``."""
+        self._world.index_events(entries)
 
     def activity(self, bounds: Sequence[int]) -> tuple[ActivitySpan, ...]:
         """Summarize the committed blocks from each of these heights to the next. Returns nothing if any is pruned."""

@@ -8,16 +8,20 @@ from __future__ import annotations
 import asyncio
 import shlex
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
+from agentworld_client.search_keys import SearchKeys
 from agentworld_client.short_ids import NotIndexed, only_match
 from agentworld_client.source import Tip
 from agentworld_core.codec import decode
-from agentworld_core.errors import HashMismatch, NotFound
+from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import BlockBundle, Directory, Genesis
+from agentworld_core.search_protocol import MAX_FOUND_BLOCKS
 from agentworld_node.ledger.blocks import (
     GENESIS,
+    decode_bundle,
     find_block_row,
     find_snapshot,
     match_actions,
@@ -26,9 +30,12 @@ from agentworld_node.ledger.blocks import (
     read_bundle,
 )
 from agentworld_node.ledger.data_dir import find_data_dir, read_world
+from agentworld_node.ledger.event_search import find_heights
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFailed
 from agentworld_node.storage.world_file import FIRST, BlockRow
+
+_MAX_PREFETCHED_SEGMENTS = 256
 
 
 class DataDirSource:
@@ -41,6 +48,7 @@ class DataDirSource:
         """
         self._data_dir = find_data_dir(path)
         self._world = read_world(self._data_dir)
+        self._found_segments: dict[str, bytes] = {}
 
     def close(self) -> None:
         """Close the world database."""
@@ -61,6 +69,13 @@ class DataDirSource:
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
         """Return up to ``limit`` consecutive blocks from height ``start`` on."""
         return await asyncio.to_thread(self._read, start, limit)
+
+    async def find_blocks(self, keys: SearchKeys, heights: range) -> tuple[tuple[BlockBundle, ...], int] | None:
+        """Return the first blocks of a range that may have events with these keys, and the height to resume at.
+
+        Returns None if blocks are missing nearby. The caller then reads each block, and so finds the first missing one.
+        """
+        return await asyncio.to_thread(self._find, keys, heights)
 
     async def block(self, block: str | int) -> BlockBundle:
         """Return a block by height or by hash. Raises NotFound if it is not stored."""
@@ -109,6 +124,8 @@ class DataDirSource:
 
     async def blob(self, content_hash: str) -> bytes:
         """Return a blob. Raises BlobNotFound if it is missing, and HashMismatch if it is corrupt."""
+        if (segment := self._found_segments.get(content_hash)) is not None:
+            return segment
         try:
             return self._world.get(check_hash(content_hash, field="hash"))
         except BlobCorrupt as error:
@@ -119,9 +136,34 @@ class DataDirSource:
         return find_snapshot(self._world, height, interval=(await self.genesis()).parameters.snapshot_interval)
 
     def _read(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
-        bundles: list[BlockBundle] = []
-        while len(bundles) < limit and (row := self._row(start + len(bundles))) is not None:
-            bundles.append(self._bundle(row))
+        if self._row(start) is None:
+            return ()
+        rows = enumerate(self._world.blocks(start, start + limit), start)
+        return self._bundles([row for height, row in rows if row.height == height], {})  # they end at a gap
+
+    def _find(self, keys: SearchKeys, heights: range) -> tuple[tuple[BlockBundle, ...], int] | None:
+        found, end = find_heights(self._world, keys, heights=heights, limit=MAX_FOUND_BLOCKS)
+        contents = dict[int, bytes]()
+        rows = self._world.blocks_at(found)
+        # This check comes after the search, because a running node may prune blocks meanwhile.
+        if heights.start < self._first_height() or self._world.count_blocks(heights.start, end) < end - heights.start:
+            return None
+        bundles = self._bundles(rows, contents)
+        segments = [segment.content_hash for bundle in bundles for segment in bundle.block.segments]
+        self._found_segments = self._world.get_small(segments[:_MAX_PREFETCHED_SEGMENTS], contents)
+        return bundles, end if len(bundles) == len(rows) else rows[len(bundles)].height
+
+    def _bundles(self, rows: Sequence[BlockRow], contents: dict[int, bytes]) -> tuple[BlockBundle, ...]:
+        """Read blocks up to the first damaged one. Its error is raised by the call that starts with it."""
+        blobs = self._world.get_small([blob_hash for row in rows for blob_hash in row[1:4]], contents)
+        bundles = list[BlockBundle]()
+        try:
+            for row in rows:
+                parts = [blobs[blob_hash] for blob_hash in row[1:4] if blob_hash in blobs]
+                bundles.append(decode_bundle(*parts) if len(parts) == 3 else self._bundle(row))
+        except AgentWorldError:
+            if not bundles:
+                raise
         return tuple(bundles)
 
     def _first_height(self) -> int:

@@ -12,8 +12,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
+from collections.abc import Collection
 from functools import partial
 
 from agentworld_client.audit.history import state_at
@@ -29,13 +28,12 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.state_view import StateView
 from agentworld_node.snapshots.past_states import PastStates
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
+from agentworld_node.util.aio import paced
 
 log = logging.getLogger(__name__)
 
 POLL_SECONDS = 5.0
 MAX_RETRY_SECONDS = 3600.0
-# The builder sleeps this many times as long as it works, because new blocks take priority.
-SLEEP_FACTOR = 3
 
 
 @dataclass(eq=False, kw_only=True)
@@ -77,7 +75,7 @@ class SnapshotBuilder:
                 state = None
             else:
                 state = await self._state_at(height, earlier=state)
-            async with _paced():
+            async with paced():
                 if state is not None and (snapshot := await asyncio.to_thread(self._build_if_worth_keeping, state)):
                     await self._keep(snapshot)
                 await self.ledger.persistence.write(partial(kept.mark_examined, height))
@@ -89,7 +87,7 @@ class SnapshotBuilder:
     async def _state_at(self, height: int, *, earlier: StateView | None = None) -> StateView:
         state = earlier if earlier is not None and earlier.height <= height else await self.states.nearest(height)
         while state.height < height:
-            async with _paced():
+            async with paced():
                 state = await self.states.advance(state, height)
         return state
 
@@ -144,12 +142,3 @@ def _encode(ledger: Ledger, tree: Tree, height: int, *, since: Tree | None = Non
     """Encode the snapshot of a state. It has the blobs of all chunks, or of those that have changed ``since``."""
     base = Tree.empty() if since is None else since
     return build_snapshot(tree, world_id=ledger.genesis.world_id, height=height, since=base)
-
-
-@asynccontextmanager
-async def _paced() -> AsyncIterator[None]:
-    clock = asyncio.get_running_loop().time
-    started_at = clock()
-    yield
-    # The limit matters after a write that has waited a long time for disk space.
-    await asyncio.sleep(SLEEP_FACTOR * min(clock() - started_at, POLL_SECONDS))

@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from agentworld_client.events import EventKeys
+from agentworld_client.search_keys import SearchKeys
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NewerFormat, StateMismatch, TooLarge
 from agentworld_core.hashing import content_id
@@ -69,11 +69,14 @@ _ADDED_TABLES = (
     "CREATE TABLE IF NOT EXISTS kept (hash BLOB PRIMARY KEY, height INTEGER NOT NULL) WITHOUT ROWID",
     "CREATE INDEX IF NOT EXISTS kept_at ON kept (height)",
     # The event index, which finds blocks without reading them. For each block, it has a ``fingerprint`` of every event
-    # name (``kinds``) and of every agent (``agents``). The two tables are separate, so that a search of the short rows
-    # does not have to read the long ones. A block may have no entry.
+    # name (``kinds``), agent (``agents``) and changed row (``changes``). The tables are separate, so that a search of
+    # the short rows does not have to read the long ones. A block may have no entry in any of them.
     "CREATE TABLE IF NOT EXISTS kinds (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS changes (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
 )
+_INDEX_TABLES = ("kinds", "agents", "changes")
+"""The table for each group of ``SearchKeys``."""
 _TABLES = (
     *_ADDED_TABLES,
     "CREATE TABLE facts (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
@@ -146,6 +149,7 @@ MAX_PINS = 10_000
 MAX_PINNED_BLOBS = 10_000_000
 _QUERY_BATCH_SIZE = 512  # keys or rows per statement; every SQLite version allows 999 parameters
 _RECEIPTS_PER_STATEMENT = 32  # each smaller number takes an entry in the cache of 128 prepared statements
+_SMALL_CONTENT_BYTES = 32 * 1024
 _CACHE_KIB = 16 * 1024
 _PAGE_BYTES = 4096
 _WAL_LIMIT_BYTES = 64 * 1024 * 1024
@@ -236,7 +240,7 @@ class WorldFile(SqliteFile):
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            if not (self._has_table("agents") and self._has_table("kept")):
+            if not all(map(self._has_table, ("kept", *_INDEX_TABLES))):
                 with self.transaction() as connection:
                     for statement in _ADDED_TABLES:
                         connection.execute(statement)
@@ -430,7 +434,7 @@ class WorldFile(SqliteFile):
     def truncate_above(self, height: int) -> None:
         """Delete the rows of all blocks, receipts and snapshots above a height. Their blobs are kept."""
         with self.transaction():
-            for table in ("blocks", "receipts", "snapshots", "kinds", "agents"):
+            for table in ("blocks", "receipts", "snapshots", *_INDEX_TABLES):
                 self._write(f"DELETE FROM {table} WHERE height > ?", [(height,)])  # noqa: S608
             if previous := self.kept_before(height):  # it may share chunks with the later ones
                 self._write("UPDATE kept SET height = ? WHERE height > ?", [(previous, height)])
@@ -538,6 +542,19 @@ class WorldFile(SqliteFile):
             # On a mismatch, read the blob again: another thread may have moved it to a different place meanwhile.
             yield data if content_id(data) == blob_hash else self._get_or_none(blob_hash)
 
+    def get_small(self, blob_hashes: Iterable[str], contents: dict[int, bytes]) -> dict[str, bytes]:
+        """Return those of many blobs that are intact and in small content rows, by content id, with few queries.
+
+        ``contents`` caches the uncompressed rows between calls. The caller reads all other blobs with ``get``.
+        """
+        rows = [*self._rows_for_keys("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, blob_hashes))]
+        query = f"SELECT place, sizes, data FROM content WHERE length(data) <= {_SMALL_CONTENT_BYTES} AND place"  # noqa: S608
+        for place, sizes, data in self._rows_for_keys(query, {row[1] for row in rows} - contents.keys()):
+            if len(plain := _decompress(sizes, data) or b"") <= _SMALL_CONTENT_BYTES:
+                contents[place] = plain
+        blobs = {key.hex(): contents.get(place, b"")[start : start + size] for key, place, start, size in rows}
+        return {blob_hash: data for blob_hash, data in blobs.items() if content_id(data) == blob_hash}
+
     def _get_or_none(self, blob_hash: str) -> bytes | None:
         try:
             return self.get(blob_hash)
@@ -575,7 +592,7 @@ class WorldFile(SqliteFile):
         stored = {key.hex() for (key,) in rows}
         return [item for item in wanted if item not in stored]
 
-    def _rows_for_keys(self, query: str, keys: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
+    def _rows_for_keys(self, query: str, keys: Iterable[bytes | int]) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of ``query IN (keys)``, splitting the keys over as many statements as necessary."""
         wanted = list(keys)
         for start in range(0, len(wanted), _QUERY_BATCH_SIZE):
@@ -648,6 +665,10 @@ class WorldFile(SqliteFile):
             yield from map(_block_row, rows)
             start = rows[-1][0] + 1
 
+    def blocks_at(self, heights: Iterable[int]) -> list[BlockRow]:
+        """Return the rows of the stored blocks at these heights, in ascending order."""
+        return sorted(map(_block_row, self._rows_for_keys("SELECT * FROM blocks WHERE height", heights)))
+
     def _block(self, clause: str, *values: object) -> BlockRow | None:
         rows = self._rows(f"SELECT * FROM blocks {clause}", *values)  # noqa: S608
         return _block_row(rows[0]) if rows else None
@@ -677,39 +698,45 @@ class WorldFile(SqliteFile):
         with self.transaction():
             rows = ((bytes.fromhex(action_id), height) for action_id in action_ids)
             self._write("DELETE FROM receipts WHERE action = ? AND height = ?", rows)
-            for table in ("blocks", "kinds", "agents"):
+            for table in ("blocks", *_INDEX_TABLES):
                 self._write(f"DELETE FROM {table} WHERE height = ?", [(height,)])  # noqa: S608
 
-    def index_events(self, entries: Iterable[tuple[int, EventKeys]]) -> None:
-        """Add blocks to the event index. Each entry is a height, with the event names and agents in that block."""
-        rows = [(height, *(b"".join(set(map(fingerprint, names))) for names in keys)) for height, keys in entries]
+    def index_events(self, entries: Sequence[tuple[int, SearchKeys]]) -> None:
+        """Add blocks to the event index. Each entry is a height, with the keys of that block."""
         with self.transaction(durable=False):
-            self._write("INSERT OR IGNORE INTO kinds VALUES (?, ?)", [(height, kinds) for height, kinds, _ in rows])
-            self._write("INSERT OR IGNORE INTO agents VALUES (?, ?)", [(height, agents) for height, _, agents in rows])
+            for group, table in enumerate(_INDEX_TABLES):
+                rows = [(b"".join(set(map(fingerprint, keys[group]))), height) for height, keys in entries]
+                # The block may have been pruned since it was read.
+                self._write(f"INSERT OR REPLACE INTO {table} SELECT height, ? FROM blocks WHERE height = ?", rows)  # noqa: S608
 
-    def is_indexed(self, height: int) -> bool:
-        """Return whether the block at a height has an entry in the event index."""
-        return bool(self._rows("SELECT 1 FROM kinds WHERE height = ?", height))
+    def unindexed_heights(self, start: int, end: int, *, limit: int) -> list[int]:
+        """Return up to ``limit`` heights in the range ``[start, end)`` whose blocks lack an entry in the index."""
+        joins = " ".join(f"LEFT JOIN {table} USING (height)" for table in _INDEX_TABLES)
+        is_missing = " OR ".join(f"{table}.height IS NULL" for table in _INDEX_TABLES)
+        return self._select_heights(joins, [is_missing], start, end, limit)
 
-    def heights_with(self, keys: EventKeys, start: int, end: int, *, limit: int) -> list[int]:
+    def heights_with(self, keys: SearchKeys, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` that may have events matching ``keys``.
 
-        ``keys`` holds the event names and the agent ids to search for. The result can include false positives: the
-        event index stores only short hashes of the keys, and a block without an index entry always matches.
+        The result can include false positives: the event index stores only short hashes of the keys, and a block
+        without an index entry always matches.
         """
-        query, fingerprints = "SELECT height FROM blocks", list[bytes]()
-        for table, names in zip(("kinds", "agents"), keys, strict=True):
-            if names:
-                query += f" LEFT JOIN {table} USING (height)"
-        query += " WHERE height >= ? AND height < ?"
-        for table, names in zip(("kinds", "agents"), keys, strict=True):
-            if names:
-                matches = " OR ".join([f"instr({table}.marks, ?)"] * len(names))
-                query += f" AND ({table}.marks IS NULL OR {matches})"
+        joins, conditions, fingerprints = list[str](), list[str](), list[bytes]()
+        for table, names in zip(_INDEX_TABLES, keys, strict=True):
+            if names and (self._reader is not None or self._has_table(table)):  # see ``kept_before``
+                joins.append(f"LEFT JOIN {table} USING (height)")
+                conditions.append(" OR ".join([f"{table}.marks IS NULL", *[f"instr({table}.marks, ?)"] * len(names)]))
                 fingerprints += map(fingerprint, names)
-        return [
-            height for (height,) in self._rows(f"{query} ORDER BY height LIMIT ?", start, end, *fingerprints, limit)
-        ]
+        return self._select_heights(" ".join(joins), conditions, start, end, *fingerprints, limit)
+
+    def _select_heights(self, joins: str, conditions: Sequence[str], *values: object) -> list[int]:
+        where = " AND ".join(["height >= ? AND height < ?", *(f"({condition})" for condition in conditions)])
+        query = f"SELECT height FROM blocks {joins} WHERE {where} ORDER BY height LIMIT ?"  # noqa: S608
+        return [height for (height,) in self._rows(query, *values)]
+
+    def count_blocks(self, start: int, end: int) -> int:
+        """Return the number of stored blocks from height ``start`` up to ``end``, exclusive."""
+        return int(self._rows("SELECT count(*) FROM blocks WHERE height >= ? AND height < ?", start, end)[0][0])
 
     def locate_actions(self, action_ids: Iterable[str]) -> dict[str, tuple[int, int]]:
         """Return the height and batch position of each executed action, by action id. Unknown actions are omitted."""
@@ -843,7 +870,7 @@ def _block_row(row: Sequence[Any]) -> BlockRow:
 
 
 def fingerprint(key: str) -> bytes:
-    """Return the three-byte hash that represents an event name or an agent id in the event index.
+    """Return the three-byte hash that represents a key in the event index.
 
     Collisions are rare, and only cause false positives.
     """

@@ -15,6 +15,7 @@ from itertools import accumulate, pairwise
 from typing import Any, TypeVar
 
 from agentworld_client.events import EventFilter
+from agentworld_client.search_keys import search_keys
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, StateMismatch
 from agentworld_core.ids import protocol
@@ -23,6 +24,7 @@ from agentworld_core.search_protocol import (
     MAX_COUNTED_BLOCKS,
     MAX_FOUND_BLOCKS,
     MAX_REQUEST_BYTES,
+    ROW_MARKER,
     Activity,
     ActivitySpan,
     FindBlocks,
@@ -105,7 +107,9 @@ class HistorySearch:
                 check_standalone(bundle, self._ledger.directory_at(bundle.block.height))
             return found
 
-        request = FindBlocks(self._world_id, start, end, tuple(sorted(event_filter.keys[0])), event_filter.agent)
+        keys = search_keys(event_filter)
+        names = sorted([*keys.kinds, *(ROW_MARKER + row for row in keys.rows)])
+        request = FindBlocks(self._world_id, start, end, tuple(names), event_filter.agent)
         return await self._ask(FIND_BLOCKS, request, lambda _peer_id, response: asyncio.to_thread(verify, response))
 
     async def _serve_search(self, _peer_id: str, payload: bytes) -> bytes:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from typing import Any, ParamSpec, TypeVar
 
 SMALL_BYTES = 4 * 1024
@@ -82,3 +83,13 @@ def complete_future(future: asyncio.Future[Any], outcome: object) -> None:
         future.set_exception(outcome)
     else:
         future.set_result(outcome)
+
+
+@asynccontextmanager
+async def paced() -> AsyncIterator[None]:
+    """Sleep after a step of background work for three times as long as it took, because new blocks take priority."""
+    clock = asyncio.get_running_loop().time
+    started_at = clock()
+    yield
+    # The limit matters after a write that has waited a long time for disk space.
+    await asyncio.sleep(3 * min(clock() - started_at, 5))

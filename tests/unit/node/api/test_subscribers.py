@@ -16,6 +16,7 @@ from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.api import events, subscribers
 from agentworld_node.api.subscribers import BlockRenderer
+from agentworld_node.ledger.event_indexer import index_old_blocks
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
@@ -77,13 +78,14 @@ async def test_indexed_search_matches_a_full_scan(tmp_path: Path, chain: Chain) 
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 35)
     check_all(ledger)
-    check_all(ledger)  # now uses the index that the first search built
+    await index_old_blocks(ledger)
+    check_all(ledger)
     ledger.close()
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain)
     assert ledger.first_height > 30
     check_all(ledger)
-    for table in ("kinds", "agents"):
+    for table in ("kinds", "agents", "changes"):
         assert ledger._world._rows(f"SELECT min(height) FROM {table}") == [(ledger.first_height,)]
     ledger.close()
 

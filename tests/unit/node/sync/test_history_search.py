@@ -68,7 +68,7 @@ async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, 
         assert requests["find_blocks"] == (0 if path == "/v1/events" else 1)
     timelines = [f"/v1/timeline?{query}" for query in ("", "buckets=2", "from=3&to=8&buckets=4", "from=11", "from=99")]
     await pair.compare(*timelines)
-    assert pair.gateway.ledger.is_indexed(10)  # a backfilled block
+    assert not pair.gateway.ledger.unindexed_heights(10, 11, limit=1)  # a backfilled block
     player = pair.validator.ledger.bundle(1).batch.actions[0].actor_id
     page, height = await PlayerReads(pair.gateway, None, None).events(player, 1, last=13)
     assert (page, height) == await PlayerReads(pair.validator, None, None).events(player, 1, last=9)
@@ -115,13 +115,10 @@ async def test_an_invalid_search_result_is_not_used(pair: Pair) -> None:
         await pair.compare(RARE)
 
 
-async def test_a_peer_indexes_old_blocks_and_refuses_excessive_work(pair: Pair) -> None:
+async def test_a_peer_searches_its_index_and_refuses_excessive_work(pair: Pair) -> None:
     ledger, search = pair.validator.ledger, pair.validator.search
-    with ledger._world.transaction() as connection:
-        connection.execute("DELETE FROM kinds")
     request = FindBlocks("aurora", 1, 2**64 - 1, ("agent.registered",), None)
     assert decode(FoundBlocks, await search._serve_search("", encode(request))) == FoundBlocks(14, (ledger.bundle(1),))
-    assert all(map(ledger.is_indexed, range(1, 14)))
     for bounds in ((), (5, 3), (1, MAX_COUNTED_BLOCKS + 2)):
         with pytest.raises(InvalidField):
             await search._serve_activity("", encode(GetActivity("aurora", bounds)))
