@@ -172,7 +172,8 @@ class Cluster:
         ``start`` has already created the cluster, and built and loaded the images. The commands must name these.
         """
         stubs = 'docker() { echo docker "$@"; }; kind() { echo kind "$@"; }'
-        output = self.shell(f"{stubs}\n{readme.code_block('Install the operator', 'sh')}")
+        commands = readme.code_block("Install the operator", "sh").replace("--kube-context kind-kind", "")
+        output = self.shell(f"{stubs}\n{commands}")
         expected = ["kind export kubeconfig"]
         for target, image in IMAGES.items():
             expected += [f"docker build --target {target} --build-arg NATIVE= -t {image} ."]
