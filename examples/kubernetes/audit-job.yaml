@@ -6,7 +6,7 @@ spec:
   completionMode: Indexed
   completions: 4
   parallelism: 4
-  backoffLimit: 0
+  backoffLimitPerIndex: 0  # the other parts continue after a failure
   template:
     spec:
       restartPolicy: Never

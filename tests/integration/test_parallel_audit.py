@@ -6,13 +6,15 @@ import json
 import os
 import signal
 import subprocess
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 
 import psutil
 import pytest
 import yaml
 
+from agentworld_cli.sources import open_source
 from agentworld_client.audit import range_workers
 from agentworld_node.storage.world_file import WorldFile
 from tests import readme
@@ -61,13 +63,19 @@ def compare_jobs(*words) -> int:
     return one.exit_code
 
 
-def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results) -> None:
+def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results, caplog) -> None:
     assert invoke("export", tmp_path / "world.tar", "--source", data).exit_code == 0
     assert compare_jobs(data, "--replay") == 0
     assert results == [True] * 3
     results.clear()
     assert compare_jobs(tmp_path / "world.tar") == 0
     assert set(results) == {True}
+
+    content = bytearray((tmp_path / "world.tar").read_bytes())
+    content[content.index(b"blocks/000000000768/receipts.cbor") + 520] ^= 1
+    (tmp_path / "world.tar").write_bytes(content)
+    assert compare_jobs(tmp_path / "world.tar") == 4
+    assert not caplog.records, "the index is intact"
 
 
 def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_path, results) -> None:
@@ -76,6 +84,14 @@ def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_pa
         world.delete([chain.bundles[899].block.action_root])
     assert compare_jobs(damaged, "--replay") == 1
     assert results == [True, True, False]
+
+
+def test_a_worker_that_cannot_open_the_source_exits(caplog) -> None:
+    setup = range_workers.WorkerSetup(partial(open_source, "/no/such/directory"))
+    with closing(range_workers.RangeWorkers(setup, "", [])) as workers:
+        workers.start(1)
+        wait_until(lambda: "ended early" in caplog.text, "the warning")
+        assert workers._processes[0].wait(SECONDS) == 1
 
 
 @contextmanager

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -26,6 +28,7 @@ from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.parallel import ParallelVerifier
 from agentworld_client.audit.range_workers import WorkerSetup
 from agentworld_client.credentials import get_endpoint_finder
+from agentworld_client.source import WorldSource
 
 MAX_JOBS = 256
 
@@ -83,20 +86,22 @@ async def verify(
     """
     if source and bucket is not None:
         raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
+    reopen: Callable[..., AbstractAsyncContextManager[WorldSource]] = partial(open_source, source or gateway)
     # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
     if bucket is not None or filename or region or identity or (source or "").startswith("s3://"):
         from agentworld_cli.bucket_restore import open_bucket_until, open_checked_bucket  # slow to import
         from agentworld_supervisor.manifests import documents_in
 
         url, documents = bucket or source, documents_in(filename or [])  # a pipe can be read only once
-        opening = open_checked_bucket(
+        opening: AbstractAsyncContextManager[WorldSource] = open_checked_bucket(
             url, documents, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
         )
         reopen = partial(open_bucket_until, url, documents, region=region, up_to=up_to)
     else:
-        reopen = partial(open_source, source or gateway)
         opening = reopen()
     async with opening as world_source:
+        if data_dir := getattr(world_source, "data_dir", None):  # in a running world, a worker might pick another node
+            reopen = partial(open_source, str(data_dir))
         setup = WorkerSetup(reopen, new_sandbox if replay else None, store, get_endpoint_finder())
         verifier = ParallelVerifier(await world_source.genesis(), setup, jobs=jobs, trusted_genesis=genesis_hash)
         warning = await catch_up(world_source, up_to)

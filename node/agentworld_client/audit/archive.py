@@ -276,6 +276,8 @@ class ArchiveSource:
         try:
             yield
         except (IndexUnusable, ArchiveDamaged) as error:
+            if isinstance(error, ArchiveDamaged) and self._offsets is not None:
+                raise  # after a scan, the index has no part in reading a block
             self._close_index()
             self._scan()
             _log.warning("ignoring %s: %s; export the archive again for a new index", self._index_path, error)

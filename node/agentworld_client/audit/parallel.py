@@ -143,15 +143,19 @@ class ParallelVerifier(Verifier):
                     heights = wanted[index : index + _CONCURRENT_SEARCHES]
                     cuts.update(await asyncio.gather(*(self._find_snapshot(source, height) for height in heights)))
         except AgentWorldError as error:  # if the blocks are affected too, their verification reports it
-            _log.debug("failed to find the snapshots: %s", error)
+            _log.debug("failed to measure the latest snapshot: %s", error)
         bounds = [first, *sorted(cut for cut in cuts if cut > first), end]
         return jobs, [range(before + 1, last + 1) for before, last in pairwise(bounds)]
 
     async def _find_snapshot(self, source: WorldSource, height: int) -> int:
         """Return the height of the source's latest snapshot up to ``height``, or 0."""
         interval = self.genesis.parameters.snapshot_interval
-        async with aclosing(snapshot_heights(source, height, interval=interval)) as heights:
-            return await anext(heights, 0)
+        try:
+            async with aclosing(snapshot_heights(source, height, interval=interval)) as heights:
+                return await anext(heights, 0)
+        except AgentWorldError as error:
+            _log.debug("failed to find a snapshot up to height %d: %s", height, error)
+            return 0
 
 
 async def _measure_snapshot(source: WorldSource, height: int) -> int:

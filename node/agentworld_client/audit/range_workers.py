@@ -15,6 +15,7 @@ import queue
 import subprocess
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
@@ -65,27 +66,31 @@ class RangeWorkers:
         self._lock = threading.Lock()
         self._waiting = list(ranges)
         self._results: dict[range, Future[VerifiedRange | None]] = {}
-        self._workers: list[tuple[subprocess.Popen[bytes], threading.Thread]] = []
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._threads: list[threading.Thread] = []
         self._is_closed = False
 
     def start(self, count: int) -> None:
         """Start worker processes. If the system refuses one, the others do its work."""
-        for _ in range(count):
-            try:
-                # For -P, see ``agentworld_command``. In a session of its own, a worker does not get Ctrl-C.
-                process = subprocess.Popen(  # noqa: S603 - our own program
-                    [sys.executable, "-P", "-c", f"import {__name__} as worker; worker.main()"],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    stderr=None if os.environ.get("AGENTWORLD_DEBUG") else subprocess.DEVNULL,
-                    start_new_session=True,
-                )
-            except OSError as error:
-                _log.warning("continuing with fewer jobs, because a process could not be started: %s", error)
-                return
-            thread = threading.Thread(target=self._serve, args=(process,), name="agentworld-worker", daemon=True)
-            thread.start()
-            self._workers.append((process, thread))
+        try:
+            for _ in range(count):
+                self._start_worker()
+        except (OSError, RuntimeError) as error:
+            _log.warning("continuing with fewer jobs, because one could not be started: %s", error)
+
+    def _start_worker(self) -> None:
+        # For -P, see ``agentworld_command``. In a session of its own, a worker does not get Ctrl-C.
+        process = subprocess.Popen(  # noqa: S603 - our own program
+            [sys.executable, "-P", "-c", f"import {__name__} as worker; worker.main()"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=None if os.environ.get("AGENTWORLD_DEBUG") else subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        self._processes.append(process)
+        thread = threading.Thread(target=self._serve, args=(process,), name="agentworld-worker", daemon=True)
+        thread.start()
+        self._threads.append(thread)
 
     async def take(self, heights: range) -> VerifiedRange | None:
         """Return the result of a worker, or None if the caller must verify this range itself."""
@@ -98,10 +103,11 @@ class RangeWorkers:
     def close(self) -> None:
         """Kill all workers, and wait for them."""
         self._is_closed = True
-        for process, _ in self._workers:
+        for process in self._processes:
             process.kill()
-        for process, thread in self._workers:
+        for thread in self._threads:
             thread.join(_EXIT_SECONDS)
+        for process in self._processes:
             with suppress(BrokenPipeError), process:  # closes the pipes, and waits
                 pass
 
@@ -119,7 +125,10 @@ class RangeWorkers:
             process.kill()  # frees its memory
         except (EOFError, OSError, pickle.UnpicklingError):
             if not self._is_closed:
-                _log.warning("continuing without a job that has ended early; if memory is short, use fewer --jobs")
+                _log.warning(
+                    "continuing without a job that has ended early. If it was killed for lack of memory, use fewer"
+                    " --jobs. AGENTWORLD_DEBUG=1 shows any other cause"
+                )
         finally:
             if result is not None and not result.done():
                 result.set_result(None)
@@ -195,4 +204,10 @@ def main() -> None:
             os._exit(0)
 
     threading.Thread(target=read_requests, daemon=True).start()
-    asyncio.run(_work(requests, replies))
+    try:
+        # After an error, ``asyncio.run`` would wait for the thread that waits for the next request.
+        asyncio.new_event_loop().run_until_complete(_work(requests, replies))
+    except Exception:  # noqa: BLE001 - the parent warns of the exit, and does the work itself
+        traceback.print_exc()
+    finally:
+        os._exit(1)  # Python aborts if it shuts down while a thread reads from standard input

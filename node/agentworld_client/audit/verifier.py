@@ -141,6 +141,11 @@ class BundleStore:
         with _store_errors(self._folder):
             self._path(height).unlink(missing_ok=True)
 
+    def _count_uncached(self, start: int, limit: int) -> int:
+        """Return the number of blocks from the uncached one at ``start`` to the next cached one, up to ``limit``."""
+        with _store_errors(self._folder):
+            return next((count for count in range(1, limit) if self._path(start + count).exists()), limit)
+
     def _path(self, height: int) -> Path:
         return self._folder / f"{height:012d}.cbor"
 
@@ -320,6 +325,8 @@ class Verifier:
         """Fetch, verify and cache the next page of blocks up to the height ``end``, and return their number."""
         # A page ends at a multiple of its size, so a verifier that has started at a snapshot reads the same pages.
         limit = min(end - self.chain.height, page_size(source) - self.chain.height % page_size(source))
+        if self._store is not None:
+            limit = self._store._count_uncached(self.chain.height + 1, limit)  # noqa: SLF001 - not a part of the API
         bundles = (await source.blocks(self.chain.height + 1, limit=limit))[: end - self.chain.height]
         with verifying_ahead(bundles if self.replay else (), self.genesis.world_id) as verified:
             for bundle in bundles:

@@ -46,8 +46,8 @@ class DataDirSource:
 
         For the directory of a local world, the node with the most block data is used.
         """
-        self._data_dir = find_data_dir(path)
-        self._world = read_world(self._data_dir)
+        self.data_dir = find_data_dir(path)
+        self._world = read_world(self.data_dir)
         self._found_segments: dict[str, bytes] = {}
 
     def close(self) -> None:
@@ -58,7 +58,7 @@ class DataDirSource:
         """Return the genesis. Raises NotFound if the data directory has no blocks."""
         genesis_hash = self._world.fact(GENESIS)
         if genesis_hash is None or self._world.tip() is None:
-            raise NotFound("the data directory has no blocks yet", field="source", value=self._data_dir)
+            raise NotFound("the data directory has no blocks yet", field="source", value=self.data_dir)
         return decode(Genesis, await self.blob(genesis_hash), limit=RECORD_LIMIT)
 
     async def tip(self) -> Tip | None:
@@ -73,7 +73,7 @@ class DataDirSource:
     async def find_blocks(self, keys: SearchKeys, heights: range) -> tuple[tuple[BlockBundle, ...], int] | None:
         """Return the first blocks of a range that may have events with these keys, and the height to resume at.
 
-        Returns None if blocks are missing nearby. The caller then reads each block, and so finds the first missing one.
+        Returns None if a block is missing nearby. The caller then reads each block, and so finds the first missing one.
         """
         return await asyncio.to_thread(self._find, keys, heights)
 
@@ -149,6 +149,8 @@ class DataDirSource:
         if heights.start < self._first_height() or self._world.count_blocks(heights.start, end) < end - heights.start:
             return None
         bundles = self._bundles(rows, contents)
+        if [bundle.block.height for bundle in bundles] != found[: len(bundles)]:
+            return None  # a damaged row points to another block
         segments = [segment.content_hash for bundle in bundles for segment in bundle.block.segments]
         self._found_segments = self._world.get_small(segments[:_MAX_PREFETCHED_SEGMENTS], contents)
         return bundles, end if len(bundles) == len(rows) else rows[len(bundles)].height
@@ -191,6 +193,6 @@ class DataDirSource:
             raise StorageFailed(
                 f"part of block {row.height} is missing",
                 field="source",
-                value=self._data_dir,
-                remedy=f"to repair it, run: agentworld store repair --node-data {shlex.quote(str(self._data_dir))}",
+                value=self.data_dir,
+                remedy=f"to repair it, run: agentworld store repair --node-data {shlex.quote(str(self.data_dir))}",
             ) from error

@@ -124,6 +124,9 @@ async def test_the_outcome_equals_that_of_one_job(chains, use_workers, tmp_path,
         use_workers(source, lambda _heights, chance=chance: chance.random() < 0.8)
         replay, bounds = chance.random() < 0.6, chance.choice([{}, {}, {"start": 5}, {"up_to": 19}])
         stores = [tmp_path / f"{seed}-{side}" if seed % 4 == 0 else None for side in range(2)]
+        for bundle in chance.sample(source.bundles, 9) if stores[0] else ():
+            for store in stores:
+                BundleStore(store).put(bundle)
         one = Verifier(source.world, replay=replay, store=stores[0] and BundleStore(stores[0]), sandbox=FakeSandbox())
         many = create_verifier(source, replay=replay, store=stores[1])
         expected = await outcome(one, source, **bounds)

@@ -140,11 +140,18 @@ async def test_an_old_directory_gets_its_index_in_the_background(alone, running,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("wanted", [EVERYTHING, EventFilter(row="points/9")])
-async def test_the_index_does_not_hide_a_missing_block(running, wanted: EventFilter) -> None:
+@pytest.mark.parametrize(
+    ("wanted", "damage"),
+    [
+        (EventFilter(row="points/9"), "DELETE FROM blocks"),
+        (EVERYTHING, "DELETE FROM blocks"),
+        (EVERYTHING, "UPDATE blocks SET hash = (SELECT hash FROM blocks WHERE height = 6)"),
+    ],
+    ids=["missing, without a match", "missing", "replaced"],
+)
+async def test_the_index_does_not_hide_a_missing_block(running, wanted: EventFilter, damage: str) -> None:
     folder, height = running.node.config.data_folder, running.height
     await running.stop()
-    change_database(folder, "DELETE FROM blocks WHERE height = 5")
-    with pytest.raises(NotFound) as caught:
+    change_database(folder, f"{damage} WHERE height = 5")
+    with pytest.raises(NotFound, match="block not found"):
         await read_directory(folder, wanted, range(1, height + 1))
-    assert caught.value.value in (5, "5")
