@@ -262,7 +262,7 @@ e2e: setup cluster-build ## The whole product on a local Kubernetes of its own
 	@$(PYTEST) tests/e2e $(CHOICE) $(ARGS)
 
 .PHONY: bench
-bench: setup ## Measure the table in docs/concepts/performance.md; BENCH=town,latency for some rows, QUICK=1 for a smoke test
+bench: setup ## Measure the results in the manual and the README; BENCH=town,latency for some rows, QUICK=1 for a smoke test
 	@$(BIN)/python -m tests.bench --only "$(BENCH)" $(if $(QUICK),--quick)
 
 ##@ Local cluster

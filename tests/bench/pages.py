@@ -1,46 +1,27 @@
-"""The full tables in docs/develop/benchmarks.md, and the results that users see, which are derived from them."""
+"""The tables of results. A row is in performance.md or in benchmarks.md, and the README repeats the bold ones."""
 
 from __future__ import annotations
 
-import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 HEADER = "| Subject | Measurement | Result | Comparison |\n|---|---|--:|---|"
 RANGE_OF_PAIRS = re.compile(r"; \d+ pairs range from [\d.]+ to [\d.]+")
-PEER_FIGURE = re.compile(r" \([^()]*\)$")
 EARLIER_RELEASE = re.compile(r"agent-world \d")
-INTERNAL_ROW = re.compile(
-    r"^\| `metering`"
-    r"|\| Overhead: "
-    r"|^\| `release`.* a steady "
-    r"|^\| `wan`.*: (bytes sent|leader changes|failed rounds)"
-    r"|^\| `wan` \| (A burst of|Single actions)"
-    r"|^\| `debug`.*(data directory|archive):"
-    r"|^\| `fleet`.*( 20 living Worlds|lost Leases|oldest height)"
-    r"|^\| `backup`.*: ([A-Z]+ requests|requests of the hourly scans|first start|CPU used)"
-)
-"""Rows that check the benchmark or our implementation, and help no user to choose or size anything."""
-TITLES = {
-    "town": "Python rules",
-    "memory": "Memory",
-    "cometbft": "Consensus",
-    "wan": "Wide-area networks",
-    "release": "Python agents",
-    "latency": "Latency",
-    "greedy": "Greedy players",
-    "tls": "TLS",
-    "beats": "Idle worlds",
-    "failover": "Failover",
-    "join": "New nodes",
-    "backup": "Backups",
-    "debug": "Debugging",
-    "age": "Old worlds",
-    "mesa": "Fast mode",
-    "study": "Studies",
-    "fleet": "The operator",
+USER_ROWS = {
+    "town": r"1 validator.*: (CPU|disk per action)$",
+    "memory": r"memory after",
+    "cometbft": r"WebSockets, against bursts: highest rate",
+    "wan": r"^4 validators, 80 ms: p50 latency.*with a lease",
+    "release": r"call `act`$",
+    "beats": r"CPU|disk",
+    "failover": r"median",
+    "backup": r"price|time to restore",
+    "mesa": r"^Boltzmann.*, 1,000 agents",
+    "fleet": r"500 living Worlds: CPU$",
 }
+"""Besides the headline rows, the cases of each subject that help a user to choose or size the product."""
 
 
 class Row(NamedTuple):
@@ -63,6 +44,14 @@ class Row(NamedTuple):
     @property
     def subject(self) -> str:
         return self.label.strip("`")
+
+    @property
+    def is_headline(self) -> bool:
+        return "**" in self.value
+
+    @property
+    def is_for_users(self) -> bool:
+        return self.is_headline or (self.subject in USER_ROWS and bool(re.search(USER_ROWS[self.subject], self.case)))
 
     @property
     def scenario(self) -> str:
@@ -94,36 +83,14 @@ def format_tables(rows: Iterable[Row]) -> str:
 
 def select_headlines(tables: str) -> str:
     """Return the tables with their headline rows only, and without the range of each ratio."""
-    return RANGE_OF_PAIRS.sub("", format_tables(row for row in parse_tables(tables) if "**" in row.value))
+    return RANGE_OF_PAIRS.sub("", format_tables(row for row in parse_tables(tables) if row.is_headline))
 
 
-def select_for_users(tables: str) -> str:
-    """Return each caption with a section for each subject, without internal rows, earlier releases and ranges."""
-    rows = [row for row in parse_tables(tables) if not INTERNAL_ROW.search(row.line)]
-    parts = []
-    for caption, table in group_rows(rows, "caption").items():
-        parts.append(f"### {caption.removesuffix('.')}")
-        for subject, section in group_rows(table, "subject").items():
-            parts += [f"#### {TITLES.get(subject, subject)}", "\n".join(_format_table(f"`{subject}`", section))]
-    return "\n\n".join(parts)
-
-
-def _format_table(label: str, rows: Iterable[Row]) -> Iterator[str]:
-    """Yield the lines of a table that names each scenario once, and has no empty column."""
-    lines, previous = [], ""
+def without_earlier_releases(rows: Sequence[Row]) -> Iterator[Row]:
+    """Drop the comparisons with our own releases, which only the benchmark's output has. Each figure stays once."""
+    compared = {row.case for row in rows if not EARLIER_RELEASE.search(row.comparison)}
     for row in rows:
-        scenario, _, figure = row.case.partition(": ")
-        lines.append(["" if scenario == previous else scenario, figure, row.value, _shorten_comparison(row)])
-        previous = scenario
-    is_used = [any(column) for column in zip(*lines, strict=True)]
-    yield f"| {' | '.join(itertools.compress([label, 'Measurement', 'Result', 'Comparison'], is_used))} |"
-    yield f"|{'|'.join(itertools.compress(['---', '---', '--:', '---'], is_used))}|"
-    for cells in lines:
-        yield f"| {' | '.join(itertools.compress(cells, is_used))} |"
-
-
-def _shorten_comparison(row: Row) -> str:
-    if EARLIER_RELEASE.search(row.comparison):
-        return ""
-    ratio = PEER_FIGURE.sub("", RANGE_OF_PAIRS.sub("", row.comparison))
-    return re.sub(r" times the [\w ]+? of ", "\N{MULTIPLICATION SIGN} that of ", ratio, count=1)
+        if not EARLIER_RELEASE.search(row.comparison):
+            yield row
+        elif row.case not in compared:
+            yield row._replace(comparison="")

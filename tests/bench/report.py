@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from agentworld_client.util.extras import native_notice
-from tests.bench.pages import Row, format_tables, group_rows, parse_tables, select_for_users, select_headlines
+from tests.bench.pages import Row, format_tables, group_rows, parse_tables, select_headlines, without_earlier_releases
 
 ROOT = Path(__file__).parents[2]
 PAGE, USER_PAGE, README = "docs/develop/benchmarks.md", "docs/concepts/performance.md", "README.md"
@@ -60,7 +60,7 @@ def describe_machine() -> str:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"]
     return (
         f"{models[0] if models else platform.machine()}, {len(os.sched_getaffinity(0))} cores, "
-        f"Linux {platform.release()}, Python {platform.python_version()}, "
+        f"Python {platform.python_version()}, "
         f"agent-world {version} {'without' if native_notice() else 'with'} the Rust extension"
     )
 
@@ -162,7 +162,7 @@ def publish(results: Sequence[Result], machine: str, *, subjects: Sequence[str],
     A patch release of Python does not make another machine. The caption therefore names only the minor version.
     """
     caption = _without_python_patch(f"Measured on {machine}.")
-    old_rows = parse_tables(read_generated(root / PAGE))
+    old_rows = [row for page in (USER_PAGE, PAGE) for row in parse_tables(read_generated(root / page))]
     rows = []
     for subject in subjects:
         new = [result for result in results if result.id == subject]
@@ -170,11 +170,10 @@ def publish(results: Sequence[Result], machine: str, *, subjects: Sequence[str],
         if new and not new[0].partial:
             old = []
         lines = [format_row(replace(result, goal=None, limit=None)) for result in new]
-        rows += _replace_scenarios(old, [Row.parse(line, caption) for line in lines])
-    tables = format_tables(rows)
-    _write_generated(root / PAGE, tables)
-    _write_generated(root / USER_PAGE, select_for_users(tables))
-    _write_generated(root / README, select_headlines(tables))
+        rows += without_earlier_releases(_replace_scenarios(old, [Row.parse(line, caption) for line in lines]))
+    _write_generated(root / PAGE, format_tables(row for row in rows if not row.is_for_users))
+    _write_generated(root / USER_PAGE, format_tables(row for row in rows if row.is_for_users))
+    _write_generated(root / README, select_headlines(read_generated(root / USER_PAGE)))
 
 
 def _replace_scenarios(old_rows: Sequence[Row], new_rows: Sequence[Row]) -> list[Row]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.bench import __main__ as bench
-from tests.bench.pages import HEADER, select_for_users, select_headlines
+from tests.bench.pages import HEADER, parse_tables, select_headlines
 from tests.bench.report import (
     BEGIN,
     END,
@@ -26,7 +26,7 @@ from tests.bench.report import (
 )
 
 TOWN = Result(id="town", case="CPU", ours=0.5, unit="cores", headline=True)
-MEMORY = Result(id="memory", case="at the start", ours=200, unit="MiB")
+MEMORY = Result(id="memory", case="memory after an hour", ours=200, unit="MiB")
 
 
 @pytest.fixture
@@ -39,27 +39,25 @@ def root(tmp_path: Path) -> Path:
 
 def table_after(root: Path, result: Result, machine: str) -> str:
     publish([result], machine, subjects=["town", "memory"], root=root)
-    return read_generated(root / PAGE)
+    return read_generated(root / USER_PAGE)
 
 
-def test_the_pages_for_users_agree_with_the_full_table() -> None:
-    assert read_generated(ROOT / USER_PAGE) == select_for_users(read_generated(ROOT / PAGE))
-    assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE)).strip()
+def test_each_row_is_on_its_page_and_the_readme_repeats_three() -> None:
+    for_users, others, headlines = (parse_tables(read_generated(ROOT / page)) for page in (USER_PAGE, PAGE, README))
+    assert all(row.is_for_users for row in for_users)
+    assert not any(row.is_for_users for row in others)
+    assert (len(headlines), 12 <= len(for_users) <= 18) == (3, True)
+    assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / USER_PAGE))
 
 
-def test_users_see_losses_but_no_goal_overhead_or_earlier_release(root: Path) -> None:
+def test_the_pages_show_losses_but_no_goal_or_earlier_release(root: Path) -> None:
     row = Result(id="fleet", case="Many: memory", ours=5, theirs=10, unit="MB", peer="agent-world 0.2.0", limit=4)
-    loss = replace(row, case="Many: rate", unit="Hz", peer="a tenth of them", ratios=[0.4, 0.6], goal=1)
-    publish([row, loss, replace(row, case="Overhead: load")], "machine A", subjects=["town", "fleet"], root=root)
-    assert read_generated(root / USER_PAGE).splitlines()[2:] == [
-        "#### The operator",
-        "",
-        "| `fleet` | Measurement | Result | Comparison |",
-        "|---|---|--:|---|",
-        "| Many | memory | 5 MB |  |",
-        "|  | rate | 5 Hz | 0.50\N{MULTIPLICATION SIGN} that of a tenth of them |",
+    loss = replace(row, case="Many: rate", unit="Hz", peer="a tenth of them", ratios=[0.5], goal=1)
+    publish([row, replace(loss, peer=row.peer), loss], "machine A", subjects=["town", "fleet"], root=root)
+    assert read_generated(root / PAGE).splitlines()[4:] == [
+        "| `fleet` | Many: memory | 5 MB |  |",
+        "| `fleet` | Many: rate | 5 Hz | 0.50 times the rate of a tenth of them (10 Hz) |",
     ]
-    assert "| Overhead: load | 5 MB | agent-world 0.2.0: 10 MB |" in read_generated(root / PAGE)
 
 
 @pytest.mark.parametrize(
@@ -84,11 +82,11 @@ def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) ->
 
 
 def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
-    table_after(root, Result(id="memory", case="at the start", ours=300, unit="MiB"), "machine A")
+    table_after(root, Result(id="memory", case="memory after an hour", ours=300, unit="MiB"), "machine A")
     table_after(root, TOWN, "machine A")
     assert table_after(root, MEMORY, "machine A").splitlines()[4:] == [
         "| `town` | CPU | **0.5 cores** |  |",
-        "| `memory` | at the start | 200 MiB |  |",
+        "| `memory` | memory after an hour | 200 MiB |  |",
     ]
     readme = (root / README).read_text()
     assert readme.startswith("before\n")
@@ -107,12 +105,6 @@ def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: 
         table_after(root, MEMORY, second) == f"{town_table}\n\nMeasured on {second}.\n\n{HEADER}\n{format_row(MEMORY)}"
     )
     assert read_generated(root / README) == town_table
-    assert [line for line in read_generated(root / USER_PAGE).splitlines() if line.startswith("#")] == [
-        f"### Measured on {first}",
-        "#### Python rules",
-        f"### Measured on {second}",
-        "#### Memory",
-    ]
     assert first not in table_after(root, TOWN, second)
 
 
@@ -125,11 +117,12 @@ def test_patch_releases_of_python_share_a_table(root: Path, python: str) -> None
 
 def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:
     failed = replace(TOWN, case="slow: case `slow`", error="no | block")
-    lossy, slow = replace(TOWN, case="lossy: time"), replace(TOWN, case="slow: time", partial=True)
+    lossy, slow = (replace(TOWN, case=f"{name}: time", headline=False) for name in ("lossy", "slow"))
     publish([failed, lossy], "machine A", subjects=["town"], root=root)
     assert "| `town` | slow: case `slow` | failed | no / block |" in read_generated(root / PAGE)
-    assert table_after(root, slow, "machine A").splitlines()[4:] == [format_row(slow), format_row(lossy)]
-    assert table_after(root, lossy, "machine A").splitlines()[4:] == [format_row(lossy)]
+    for result, expected in ((replace(slow, partial=True), [slow, lossy]), (lossy, [lossy])):
+        publish([result], "machine A", subjects=["town"], root=root)
+        assert read_generated(root / PAGE).splitlines()[4:] == [*map(format_row, expected)]
 
 
 def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
@@ -138,14 +131,15 @@ def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
     failed = Result(id="town", case="slow", ours=0, unit="", error="no block")
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [failed, TOWN])
     assert bench.main(["--only", "town"], root) == 1
-    assert read_generated(root / PAGE).splitlines()[4:6] == [format_row(failed), format_row(TOWN)]
+    assert read_generated(root / PAGE).endswith(format_row(failed))
+    assert read_generated(root / USER_PAGE).endswith(format_row(TOWN))
     assert len(list(root.glob("build/bench-town-*"))) == 1
 
 
 def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [TOWN])
     assert bench.main(["--quick", "--only", "town"], root) == 0
-    assert read_generated(root / PAGE) == read_generated(root / README) == ""
+    assert {read_generated(root / page) for page in (PAGE, USER_PAGE, README)} == {""}
 
 
 def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
