@@ -147,7 +147,7 @@ def test_the_command_does_the_work_of_a_killed_worker(data, tmp_path, chain) -> 
 
 
 def test_the_parts_of_the_example_job_add_up(data, chain) -> None:
-    job = yaml.safe_load((readme.ROOT / "examples/kubernetes/audit-job.yaml").read_text())["spec"]
+    job = yaml.safe_load((readme.ROOT / "examples/audit/job.yaml").read_text())["spec"]
     (container,) = job["template"]["spec"]["containers"]
     script = container["command"][-1].replace("agentworld verify", f"{' '.join(CLI)} verify {data}")
     settings = os.environ | {item["name"]: item["value"] for item in container["env"]}
