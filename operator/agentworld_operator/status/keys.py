@@ -250,7 +250,11 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
     if isinstance(step, SwitchSigning):
         return true(kind, reasons.SWITCH_SIGNING, f"switching to key {step.key_id} for signing")
     if isinstance(step, Wait) and step.reason != "NotAMember":
-        return true(kind, step.reason, step.message(until=timestamp(step.until_ms or 0)))
+        message = step.message(until=timestamp(step.until_ms or 0))
+        awaited = [node for node in facts.validators if node.node_id in step.missing and step.until_ms is None]
+        if suspended := [node.name for node in awaited if facts.is_suspended(node)]:
+            message += f". Set spec.suspend to false for {listing(suspended)}"
+        return true(kind, step.reason, message)
     return false(kind)
 
 

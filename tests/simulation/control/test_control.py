@@ -79,6 +79,11 @@ def test_a_revocation_that_meets_a_hibernation_is_not_reported_as_converged() ->
     check_seed(2782255709)
 
 
+@pytest.mark.slow
+def test_the_rotation_of_a_suspended_validator_names_its_remedy() -> None:
+    check_seed(2619377845)
+
+
 @pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
