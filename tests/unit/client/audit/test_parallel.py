@@ -64,7 +64,7 @@ def damage(source: ChainSource, fork: Chain, chance: random.Random) -> None:
         case "quorum":
             certificate = make_certificate(bundle.block, voters=("a",))
             source.bundles[index] = dataclasses.replace(bundle, certificate=certificate)
-        case "fork":  # Each range from here on is valid by itself.
+        case "fork":  # Each later range passes verification in isolation.
             first = index - index % 3
             source.bundles[first:] = fork.bundles[first:]
             source.blobs.update(fork.blobs)
