@@ -14,6 +14,7 @@ use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 
 use crate::cbor::{Abort, FastResult};
+use crate::memory_reset::{Image, MemoryReset, Reset};
 use crate::overlay::Overlay;
 use crate::reading::{self, ReadSet, Scan};
 
@@ -181,32 +182,8 @@ pub struct Slot {
     /// The initial memory of the module. It is saved only at the second call, because many slots get just one.
     image: Option<Image>,
     used: Option<Live>,
-}
-
-/// The content of a memory, in blocks. Most are zeros, and a call changes few.
-struct Image {
-    size: usize,
-    /// None for a block of zeros.
-    blocks: Vec<Option<Box<[u8]>>>,
-}
-
-static ZEROS: [u8; 2048] = [0; 2048];
-
-impl Image {
-    fn of(memory: &[u8]) -> Self {
-        let blocks = memory.chunks(ZEROS.len()).map(|block| (block != ZEROS).then(|| block.into()));
-        Image { size: memory.len(), blocks: blocks.collect() }
-    }
-
-    /// Gives a memory of the same size this content. Comparing a block is faster than copying it.
-    fn restore(&self, memory: &mut [u8]) {
-        for (block, initial) in memory.chunks_mut(ZEROS.len()).zip(&self.blocks) {
-            let initial = initial.as_deref().unwrap_or(&ZEROS);
-            if block != initial {
-                block.copy_from_slice(initial);
-            }
-        }
-    }
+    /// Whether an instance that is gone has had a provisional reset that was incomplete.
+    has_missed_write: bool,
 }
 
 /// A store with its only instance.
@@ -215,6 +192,7 @@ struct Live {
     instance: Instance,
     /// The globals that the module can change, with their initial values. None if the instance cannot be reused.
     globals: Option<Vec<(Item, TypedValue)>>,
+    memory_reset: MemoryReset,
 }
 
 impl Drop for Live {
@@ -231,7 +209,7 @@ impl Slot {
     /// Takes the addresses of a wasmtime engine and of a module that was linked for it. Python must keep both alive.
     #[new]
     fn new(engine: usize, linked: usize) -> Self {
-        Slot { engine, linked, has_been_used: false, image: None, used: None }
+        Slot { engine, linked, has_been_used: false, image: None, used: None, has_missed_write: false }
     }
 
     /// Returns the kept instance to wasmtime's pool.
@@ -251,7 +229,7 @@ impl Slot {
         world: Option<&mut Overlay>,
     ) -> PyResult<(Option<Bound<'py, PyBytes>>, u64, bool)> {
         let mut access = WorldAccess::new(&call, world, None);
-        match py.detach(|| self.invoke(&mut access, &call.input, &mut ticks)) {
+        match py.detach(|| self.invoke(&mut access, &call.input, &mut ticks, Reset::Complete)) {
             Ok((output, fuel_used)) => Ok((Some(PyBytes::new(py, &output)), fuel_used, access.charged > 0)),
             Err(Abort::Fallback) => Ok((None, ticks, false)),
             Err(Abort::Raised(error)) => Err(error),
@@ -260,46 +238,76 @@ impl Slot {
 }
 
 impl Slot {
+    /// Returns whether each call with a provisional reset since the last time has started with the initial memory.
+    pub fn confirm_resets(&mut self) -> bool {
+        let is_confirmed = self.used.as_mut().is_none_or(|live| live.memory_reset.confirm());
+        !std::mem::take(&mut self.has_missed_write) && is_confirmed
+    }
+
     /// Runs a call with `input` instead of its own, and returns its output and the fuel used.
-    pub fn invoke(&mut self, access: &mut WorldAccess, input: &[u8], ticks: &mut u64) -> FastResult<(Vec<u8>, u64)> {
+    pub fn invoke(
+        &mut self,
+        access: &mut WorldAccess,
+        input: &[u8],
+        ticks: &mut u64,
+        reset: Reset,
+    ) -> FastResult<(Vec<u8>, u64)> {
         let wasmtime = WASMTIME.get().ok_or(Abort::Fallback)?;
         let (call, address) = (access.call, access as *mut WorldAccess);
         // SAFETY: the engine and the module are alive. The store uses its pointer to `access` only while the module
         // runs, and gets a new one before each call.
         let result = unsafe {
-            self.prepare(wasmtime, call, ticks).and_then(|live| {
-                let result = wasmtime.run(&live, address, input, ticks)?;
-                let size = wasmtime.memory(live.context(wasmtime), &wasmtime.export(&live, "memory")?).len();
-                let is_reusable = live.globals.is_some() && self.image.as_ref().is_some_and(|old| old.size == size);
-                self.used = is_reusable.then_some(live);
-                Ok(result)
+            self.prepare(wasmtime, call, ticks, reset).and_then(|mut live| {
+                let result = wasmtime.run(&live, address, input, ticks);
+                let size = wasmtime.memory_of(&live).map(|memory| memory.len()).ok();
+                if result.is_ok()
+                    && live.globals.is_some()
+                    && self.image.as_ref().is_some_and(|old| size == Some(old.size))
+                {
+                    self.used = Some(live);
+                } else if live.memory_reset.is_unconfirmed {
+                    self.has_missed_write |= !live.memory_reset.confirm();
+                }
+                result
             })
         };
         access.raised.take().map_or(result, |error| Err(Abort::Raised(error)))
     }
 
     /// Returns an instance of the module in its initial state, with the limits of a call.
-    unsafe fn prepare(&mut self, wasmtime: &Wasmtime, call: &ModuleCall, ticks: &mut u64) -> FastResult<Live> {
+    unsafe fn prepare(
+        &mut self,
+        wasmtime: &Wasmtime,
+        call: &ModuleCall,
+        ticks: &mut u64,
+        reset: Reset,
+    ) -> FastResult<Live> {
         let (engine, linked, is_repeated) =
             (self.engine, self.linked, std::mem::replace(&mut self.has_been_used, true));
-        // SAFETY: the items belong to the store, and no call is running in it. The image has the size of the memory.
+        // SAFETY: the items belong to the store, and no call is running in it. The image has the size of the memory,
+        // which wasmtime has mapped privately.
         unsafe {
-            if let (Some(live), Some(image)) = (self.used.take(), &self.image) {
-                let context = wasmtime.limit(&live, call, ticks)?;
-                image.restore(wasmtime.memory(context, &wasmtime.export(&live, "memory")?));
+            if let (Some(live), Some(image)) = (&mut self.used, &self.image) {
+                let (context, memory) = (wasmtime.limit(live, call, ticks)?, wasmtime.memory_of(live)?);
+                live.memory_reset.reset(memory, image, reset);
                 for (global, value) in live.globals.iter().flatten() {
                     wasmtime.check((wasmtime.wasmtime_global_set)(context, global, value), null_mut(), ticks)?;
                 }
-                return Ok(live);
+                return self.used.take().ok_or(Abort::Fallback);
             }
             let store = (wasmtime.wasmtime_store_new)(engine as Pointer, null_mut(), null_mut());
-            let mut live = Live { store: store as usize, instance: Instance::default(), globals: None };
+            let mut live = Live {
+                store: store as usize,
+                instance: Instance::default(),
+                globals: None,
+                memory_reset: MemoryReset::default(),
+            };
             let (context, mut trap) = (wasmtime.limit(&live, call, ticks)?, null_mut());
             let error =
                 (wasmtime.wasmtime_instance_pre_instantiate)(linked as Pointer, context, &mut live.instance, &mut trap);
             wasmtime.check(error, trap, ticks)?;
             // Instrumented code has not run yet, because the host calls its start function.
-            let memory = wasmtime.memory(context, &wasmtime.export(&live, "memory")?);
+            let memory = wasmtime.memory_of(&live)?;
             if is_repeated && call.instrumented && memory.len() <= MAX_REUSED_MEMORY_BYTES {
                 live.globals = wasmtime.read_state_globals(&live);
                 if live.globals.is_some() {
@@ -448,6 +456,12 @@ impl Wasmtime {
             }
         }
         Err(Abort::Fallback)
+    }
+
+    /// Looks up the export of an instance's memory, and returns it like `memory`.
+    unsafe fn memory_of<'a>(&self, live: &Live) -> FastResult<&'a mut [u8]> {
+        // SAFETY: the store is alive, and the export belongs to it.
+        unsafe { Ok(self.memory(live.context(self), &self.export(live, "memory")?)) }
     }
 
     /// Returns the linear memory of an instance. The module must not run while the slice is in use.

@@ -14,6 +14,7 @@ mod edit;
 mod fast_paths;
 mod floats;
 mod instances;
+mod memory_reset;
 mod messages;
 mod nodes;
 mod overlay;
@@ -29,6 +30,7 @@ mod speculation;
 mod texts;
 mod tree;
 mod writing;
+mod written_pages;
 
 /// The version of the interface to Python. Increment it with every change to a function that `agentworld_core.native`
 /// calls, because that module uses the extension only if its own number is the same.

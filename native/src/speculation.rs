@@ -10,6 +10,7 @@ use pyo3::pybacked::PyBackedBytes;
 
 use crate::calls::{ModuleCall, Slot, WorldAccess};
 use crate::cbor::{self, Abort, FastResult, Reader, NULL_BYTE};
+use crate::memory_reset::Reset;
 use crate::overlay::Overlay;
 use crate::reading::ReadSet;
 use crate::tree::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
@@ -26,6 +27,9 @@ const MAX_DURATION: Duration = Duration::from_millis(100);
 
 /// Copying this many of the block's changes for each call costs less than moving them into the tree.
 const COPIED_CHANGES_PER_CALL: usize = 32;
+
+/// A shorter run would save less by provisional resets than it costs to confirm them.
+const MIN_CALLS_FOR_PROVISIONAL_RESETS: usize = 8;
 
 /// The world as the next call sees it.
 struct Prediction {
@@ -87,7 +91,8 @@ impl Prediction {
 /// A call's input state, its output, the fuel that it used, and its read set unless that is empty.
 type CallResult = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 
-/// Makes a run of calls, and returns the results up to the first call that fails or exceeds a limit above.
+/// Makes a run of calls, and returns the results up to the first call that fails or exceeds a limit above. If the slot
+/// cannot confirm its provisional resets, only the first result is returned.
 ///
 /// Each input is a pair of the bytes before and after the module's state. `prefix` is the key prefix of its rows.
 #[pyfunction]
@@ -107,6 +112,7 @@ pub fn call_in_a_row(
         let mut prediction = Prediction { world, module_state: state.to_vec() };
         let (mut results, mut input, mut bytes_left, started) =
             (Vec::new(), Vec::new(), MAX_READ_BYTES, Instant::now());
+        let is_long = inputs.len() >= MIN_CALLS_FOR_PROVISIONAL_RESETS;
         for (before, after) in &inputs {
             input.clear();
             input.extend_from_slice(before);
@@ -114,7 +120,8 @@ pub fn call_in_a_row(
             input.extend_from_slice(after);
             let mut read_set = ReadSet::new(bytes_left);
             let mut access = WorldAccess::new(&call, prediction.world.as_mut(), Some(&mut read_set));
-            let (output, fuel) = match slot.invoke(&mut access, &input, &mut ticks.clone()) {
+            let reset = if is_long && !results.is_empty() { Reset::Provisional } else { Reset::Complete };
+            let (output, fuel) = match slot.invoke(&mut access, &input, &mut ticks.clone(), reset) {
                 Ok(outcome) => outcome,
                 Err(Abort::Fallback) => break,
                 Err(Abort::Raised(error)) => return Err(error),
@@ -126,6 +133,9 @@ pub fn call_in_a_row(
             if applied.is_err() || started.elapsed() > MAX_DURATION {
                 break;
             }
+        }
+        if is_long && !slot.confirm_resets() {
+            results.truncate(1);
         }
         Ok(results)
     })

@@ -6,7 +6,11 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 import random
+import struct
+import subprocess
+import sys
 
 import pytest
 
@@ -21,6 +25,7 @@ from tests.prerequisites import needs_native
 from tests.unit.sandbox.wat import LIMITS, wasm
 
 pytestmark = needs_native
+needs_page_map = pytest.mark.skipif(not os.access("/proc/self/pagemap", os.R_OK), reason="needs the page map of Linux")
 
 # A call first hashes everything that an instance holds. Each byte of its input then selects one of its changes.
 TEMPLATE = """(module
@@ -153,3 +158,88 @@ def test_kept_instances_leave_room_for_other_modules_and_for_calls_in_python():
         calls.append(ModuleCall(artifact=content_id(code), entry="reduce", input=b"\1", limits=limits))
         assert len({sandbox.call(calls[-1]) for _ in range(3)}) == 1
     assert [outcome(sandbox, dataclasses.replace(call, input=b"\0"))[0] for call in calls] == ["trap"] * len(calls)
+
+
+# The input has two addresses and a way of writing. A call returns the word at the first address, as the result in a map,
+# and then writes to the second.
+PEEK_AND_POKE = wasm(
+    """(module
+  (memory (export "memory") 4)
+  (data (i32.const 0) "\\a1\\66result\\44" "{data}")
+  (func (export "alloc") (param $size i32) (result i32) (i32.mul (local.get $size) (i32.const 1000)))
+  (func (export "reduce") (param $at i32) (param i32) (result i64) (local $to i32) (local $way i32)
+    (i32.store (i32.const 9) (i32.load (i32.load (local.get $at))))
+    (local.set $to (i32.load offset=4 (local.get $at)))
+    (local.set $way (i32.load offset=8 (local.get $at)))
+    (if (i32.eq (local.get $way) (i32.const 0)) (then (i32.store (local.get $to) (i32.const 0))))
+    (if (i32.eq (local.get $way) (i32.const 1)) (then (memory.fill (local.get $to) (i32.const 7) (i32.const 9))))
+    (if (i32.eq (local.get $way) (i32.const 2)) (then (drop (memory.grow (i32.const 1)))))
+    (if (i32.eq (local.get $way) (i32.const 3)) (then (unreachable)))
+    (i64.const 13)))""".replace("{data}", "data" * 50_000)
+)
+RUN_LENGTH, CALLS_BEFORE_TRUST = 32, 400
+STORE, FILL, GROW, TRAP = range(4)
+
+
+class Runs:
+    """Makes runs of calls in one instance, and compares each result with the initial memory."""
+
+    def __init__(self):
+        self._sandbox = WasmSandbox()
+        self._sandbox.load(content_id(PEEK_AND_POKE), PEEK_AND_POKE)
+        limits = dataclasses.replace(LIMITS, memory_bytes=2**20)
+        self._call = ModuleCall(artifact=content_id(PEEK_AND_POKE), entry="reduce", input=b"", limits=limits)
+        self._memory = (bytes(13) + b"data" * 50_000).ljust(2**18, b"\0")
+
+    def make(self, *first_calls, padding=0):
+        """Return the number of results. The host writes the input at an address that ``padding`` selects."""
+        calls = [*first_calls, *[(20, 20, STORE)] * RUN_LENGTH][:RUN_LENGTH]
+        inputs = [(struct.pack("<3I", *call), bytes(padding if not number else 0)) for number, call in enumerate(calls)]
+        results = self._sandbox.call_in_a_row(self._call, inputs, rows=b"", state=b"")
+        assert [result.output[9:] for result in results] == [
+            self._memory[at : at + 4] for at, _, _ in calls[: len(results)]
+        ]
+        return len(results)
+
+    def gain_trust(self):
+        calls = 0
+        while calls < CALLS_BEFORE_TRUST:
+            calls += self.make()
+
+
+@needs_page_map
+@pytest.mark.parametrize("end", [STORE, GROW, TRAP])
+def test_a_run_that_writes_a_new_page_is_cut_to_its_first_call(end):
+    runs, calls = Runs(), [(20, 20, STORE), (20, 90_000, FILL), (90_000, 20, STORE), (20, 20, end)]
+    runs.gain_trust()
+    assert runs.make(*calls) == 1
+    assert runs.make(*calls) > 1
+
+
+@needs_page_map
+def test_a_forked_process_does_not_trust_the_pages_of_its_parent():
+    program = (
+        "import os, sys; from tests.unit.sandbox.test_reused_instances import FILL, STORE, Runs\n"
+        "from agentworld_sandbox.thread_stack import run_with_large_stack\n"
+        "def fork():\n"
+        "    runs = Runs(); runs.gain_trust()\n"
+        "    if child := os.fork(): return os.waitpid(child, 0)[1]\n"
+        "    try: os._exit(runs.make((20, 90_000, FILL), (90_000, 20, STORE)) != 1)\n"
+        "    finally: os._exit(1)\n"
+        "sys.exit(bool(run_with_large_stack(fork)))"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.parametrize("seed", seeds("REUSE_SEEDS", 400, few=2, some=20))
+def test_no_call_of_a_long_run_sees_an_earlier_one(seed):
+    rng, runs, known = random.Random(seed), Runs(), [20]
+    for _ in range(12):
+        if rng.random() < 0.8:
+            runs.gain_trust()
+        padding = rng.choice([0, 0, rng.randrange(200)])
+        readable = [(13 + padding) * 1000] if padding else []  # the host writes the first input there
+        known.append(rng.choice([rng.randrange(20_000, 2**18 - 9), 4096 * rng.randrange(5, 64) - 2]))
+        ways = rng.choices([STORE, FILL, GROW, TRAP], [40, 40, 1, 1], k=RUN_LENGTH - 1)
+        calls = [(rng.choice(known[-3:] + readable), rng.choice(known[-3:]), way) for way in ways]
+        assert runs.make((20, 20, STORE), *calls, padding=padding) >= 1
