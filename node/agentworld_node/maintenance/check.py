@@ -112,6 +112,7 @@ def check(path: Path, *, files: FileSystem = LOCAL_FILES) -> CheckReport:
 def _check_inventory(inventory: Inventory) -> CheckReport:
     """Verify every stored blob, and return a report of the problems in the world database."""
     inventory.verify_blobs()
+    inventory.verify_event_index()
     counts: Counter[str] = Counter()
     findings: list[Finding] = []
     for finding in inventory.findings():

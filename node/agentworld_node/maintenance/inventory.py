@@ -16,9 +16,19 @@ from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.journal import iter_events
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
-from agentworld_node.ledger.blocks import BEGUN_AT, GENESIS, block_refs, find_later_successes, read_block, read_receipts
+from agentworld_node.ledger.blocks import (
+    BEGUN_AT,
+    GENESIS,
+    block_refs,
+    event_keys,
+    find_later_successes,
+    read_block,
+    read_bundle,
+    read_receipts,
+)
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.world_file import FIRST, BlobRef, BlockRow, WorldFile
 
@@ -182,6 +192,19 @@ class Inventory:
         for blob_hash in self.world.scan_for_corruption():
             self._execute("INSERT INTO temp.wrong (hash, problem) VALUES (?, 'damaged')", bytes.fromhex(blob_hash))
         self._execute(_RECORD_MISSING)
+
+    def verify_event_index(self) -> None:
+        """Read the events of every block, and record a problem if a search in the event index would miss one."""
+        known = {row.height for row in self.corrected_rows}
+        for row in self.world.blocks(self.first):
+            try:
+                bundle = read_bundle(self.world, row)
+                keys = event_keys(bundle, iter_events(bundle.block.segments, self.world.get))
+            except AgentWorldError:
+                continue  # ``verify_blobs`` reports the damaged or missing part
+            if row.height not in known and self.world.index_omits(row.height, keys):
+                self.problems.append(f"the event index omits events of block {row.height}")
+                self.corrected_rows.append(row)
 
     def findings(self) -> Iterator[Finding]:
         """Yield the damaged and missing blobs that ``verify_blobs`` has found, and that are not repaired yet.

@@ -139,6 +139,7 @@ class _Repairer:
         """Find and fix the currently detectable problems in a world database, and return whether anything changed."""
         inventory, repaired_before = Inventory(world), self.mended.total()
         inventory.verify_blobs()
+        inventory.verify_event_index()
         # If the last round still finds damage, the node looks for it after its start, and asks its peers.
         (SUSPECT if any(inventory.findings()) else ScrubRecord()).write(world)
         is_changed = world.delete(item.hash for item in inventory.findings() if item.kind == UNREFERENCED) > 0

@@ -62,7 +62,7 @@ EXAMINED, EXAMINED_FIRST, EXAMINED_LAST = "examined", "examined_first", "examine
 """Keys in the ``facts`` table: the end of the first range of heights that ``KeptSnapshots`` has examined, and both ends
 of the second range."""
 _APPLICATION_ID = 0x61775732
-# Earlier releases with the same format do not create these tables, and ignore them.
+# Earlier releases with the same format do not create these, and ignore the tables.
 _ADDED_TABLES = (
     # Each blob of the kept snapshots, with the height of the latest one that has it. No manifest is shared, so every
     # kept snapshot has at least one row.
@@ -74,11 +74,18 @@ _ADDED_TABLES = (
     "CREATE TABLE IF NOT EXISTS kinds (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS changes (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
+    # A trigger also runs when an earlier release deletes a block. An entry that stayed could hide the events of another
+    # block at that height.
+    """CREATE TRIGGER IF NOT EXISTS unindexed AFTER DELETE ON blocks BEGIN
+        DELETE FROM kinds WHERE height = OLD.height;
+        DELETE FROM agents WHERE height = OLD.height;
+        DELETE FROM changes WHERE height = OLD.height;
+    END""",
 )
 _INDEX_TABLES = ("kinds", "agents", "changes")
 """The table for each group of ``SearchKeys``."""
+_MARK_BYTES = 3
 _TABLES = (
-    *_ADDED_TABLES,
     "CREATE TABLE facts (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID",
     # The location of each blob: ``size`` bytes at offset ``start`` in the uncompressed content of a place.
     """CREATE TABLE blobs (
@@ -120,6 +127,7 @@ _TABLES = (
         hash BLOB NOT NULL, pin BLOB NOT NULL, kind TEXT NOT NULL, height INTEGER NOT NULL, PRIMARY KEY (hash, pin)
     ) WITHOUT ROWID""",
     "CREATE INDEX pinned_by ON pinned (pin)",
+    *_ADDED_TABLES,
 )
 # Queries for the places on which the tables ``blobs``, ``shares`` and ``content`` disagree.
 _INCONSISTENT_PLACES = (
@@ -240,7 +248,7 @@ class WorldFile(SqliteFile):
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            if not all(map(self._has_table, ("kept", *_INDEX_TABLES))):
+            if not all(map(self._has_table, ("kept", "unindexed", *_INDEX_TABLES))):
                 with self.transaction() as connection:
                     for statement in _ADDED_TABLES:
                         connection.execute(statement)
@@ -434,7 +442,7 @@ class WorldFile(SqliteFile):
     def truncate_above(self, height: int) -> None:
         """Delete the rows of all blocks, receipts and snapshots above a height. Their blobs are kept."""
         with self.transaction():
-            for table in ("blocks", "receipts", "snapshots", *_INDEX_TABLES):
+            for table in ("blocks", "receipts", "snapshots"):
                 self._write(f"DELETE FROM {table} WHERE height > ?", [(height,)])  # noqa: S608
             if previous := self.kept_before(height):  # it may share chunks with the later ones
                 self._write("UPDATE kept SET height = ? WHERE height > ?", [(previous, height)])
@@ -528,8 +536,7 @@ class WorldFile(SqliteFile):
         Consecutive blobs in the same content row share one read. Only one content row is in memory at a time.
         """
         wanted = list(blob_hashes)
-        rows = self._rows_for_keys("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, wanted))
-        places = {key.hex(): location for key, *location in rows}
+        places = self._locate_blobs(wanted)
         loaded_place, plain = 0, b""
         for blob_hash in wanted:
             if blob_hash not in places:
@@ -547,13 +554,19 @@ class WorldFile(SqliteFile):
 
         ``contents`` caches the uncompressed rows between calls. The caller reads all other blobs with ``get``.
         """
-        rows = [*self._rows_for_keys("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, blob_hashes))]
+        places = self._locate_blobs(blob_hashes)
+        uncached = {place for place, _, _ in places.values()} - contents.keys()
         query = f"SELECT place, sizes, data FROM content WHERE length(data) <= {_SMALL_CONTENT_BYTES} AND place"  # noqa: S608
-        for place, sizes, data in self._rows_for_keys(query, {row[1] for row in rows} - contents.keys()):
+        for place, sizes, data in self._rows_for_keys(query, uncached):
             if len(plain := _decompress(sizes, data) or b"") <= _SMALL_CONTENT_BYTES:
                 contents[place] = plain
-        blobs = {key.hex(): contents.get(place, b"")[start : start + size] for key, place, start, size in rows}
+        blobs = {name: contents.get(place, b"")[start : start + size] for name, (place, start, size) in places.items()}
         return {blob_hash: data for blob_hash, data in blobs.items() if content_id(data) == blob_hash}
+
+    def _locate_blobs(self, blob_hashes: Iterable[str]) -> dict[str, tuple[int, int, int]]:
+        """Return the place, offset and size of each of these blobs that is stored."""
+        rows = self._rows_for_keys("SELECT hash, place, start, size FROM blobs WHERE hash", map(_key, blob_hashes))
+        return {key.hex(): (place, start, size) for key, place, start, size in rows}
 
     def _get_or_none(self, blob_hash: str) -> bytes | None:
         try:
@@ -698,8 +711,7 @@ class WorldFile(SqliteFile):
         with self.transaction():
             rows = ((bytes.fromhex(action_id), height) for action_id in action_ids)
             self._write("DELETE FROM receipts WHERE action = ? AND height = ?", rows)
-            for table in ("blocks", *_INDEX_TABLES):
-                self._write(f"DELETE FROM {table} WHERE height = ?", [(height,)])  # noqa: S608
+            self._write("DELETE FROM blocks WHERE height = ?", [(height,)])
 
     def index_events(self, entries: Sequence[tuple[int, SearchKeys]]) -> None:
         """Add blocks to the event index. Each entry is a height, with the keys of that block."""
@@ -708,6 +720,21 @@ class WorldFile(SqliteFile):
                 rows = [(b"".join(set(map(fingerprint, keys[group]))), height) for height, keys in entries]
                 # The block may have been pruned since it was read.
                 self._write(f"INSERT OR REPLACE INTO {table} SELECT height, ? FROM blocks WHERE height = ?", rows)  # noqa: S608
+
+    def index_omits(self, height: int, keys: SearchKeys) -> bool:
+        """Return whether the block at a height has an entry in the event index that lacks one of these keys."""
+        for table, names in zip(_INDEX_TABLES, keys, strict=True):
+            if not self._has_index_table(table):
+                continue
+            for (marks,) in self._rows(f"SELECT CAST(marks AS BLOB) FROM {table} WHERE height = ?", height):  # noqa: S608
+                listed = {marks[start : start + _MARK_BYTES] for start in range(0, len(marks), _MARK_BYTES)}
+                if not listed.issuperset(map(fingerprint, names)):
+                    return True
+        return False
+
+    def _has_index_table(self, table: str) -> bool:
+        """Return false for a table that a read-only database of an earlier release lacks."""
+        return self._reader is not None or self._has_table(table)
 
     def unindexed_heights(self, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` whose blocks lack an entry in the index."""
@@ -723,7 +750,7 @@ class WorldFile(SqliteFile):
         """
         joins, conditions, fingerprints = list[str](), list[str](), list[bytes]()
         for table, names in zip(_INDEX_TABLES, keys, strict=True):
-            if names and (self._reader is not None or self._has_table(table)):  # see ``kept_before``
+            if names and self._has_index_table(table):
                 joins.append(f"LEFT JOIN {table} USING (height)")
                 conditions.append(" OR ".join([f"{table}.marks IS NULL", *[f"instr({table}.marks, ?)"] * len(names)]))
                 fingerprints += map(fingerprint, names)
@@ -874,7 +901,7 @@ def fingerprint(key: str) -> bytes:
 
     Collisions are rare, and only cause false positives.
     """
-    return crc32(key.encode()).to_bytes(4, "big")[1:]
+    return crc32(key.encode()).to_bytes(4, "big")[-_MARK_BYTES:]
 
 
 def _key(blob_hash: str) -> bytes:

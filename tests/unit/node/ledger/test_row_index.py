@@ -21,6 +21,8 @@ from agentworld_core.search_protocol import ROW_MARKER, FindBlocks, FoundBlocks
 from agentworld_core.world.modules.apply import MODULE_ROWS_CHANGED
 from agentworld_node.ledger import event_indexer
 from agentworld_node.ledger.offline import DataDirSource
+from agentworld_node.maintenance.check import check
+from agentworld_node.maintenance.repair import repair
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, manifest
 from tests.unit.core.world.modules.test_rows import ROLLBACK, write_row
 from tests.unit.node.api.test_subscribers import count_reads, search_blocks
@@ -118,7 +120,9 @@ async def test_an_old_directory_gets_its_index_in_the_background(alone, running,
     await check_answers(running, blocks)
     await running.stop()
     change_database(
-        folder, "DROP TABLE changes; DELETE FROM kinds WHERE height % 2; DELETE FROM agents WHERE height > 9"
+        folder,
+        "DROP TRIGGER unindexed; DROP TABLE changes;"
+        " DELETE FROM kinds WHERE height % 2; DELETE FROM agents WHERE height > 9",
     )
     await check_answers(running, blocks, is_running=False)
 
@@ -155,3 +159,30 @@ async def test_the_index_does_not_hide_a_missing_block(running, wanted: EventFil
     change_database(folder, f"{damage} WHERE height = 5")
     with pytest.raises(NotFound, match="block not found"):
         await read_directory(folder, wanted, range(1, height + 1))
+
+
+@pytest.mark.slow
+async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(running) -> None:
+    folder, height = running.node.config.data_folder, running.height
+    blocks = [running.node.ledger.block_events(number) for number in range(1, height + 1)]
+    changed = next(block["height"] for block in blocks if EventFilter(row="points/2").block(block))
+    await running.stop()
+    change_database(folder, "DELETE FROM kinds WHERE height = 2")
+    assert check(Path(folder)).is_intact, "a block without an entry is still searched"
+
+    for table, marks in (("changes", "zeroblob(length(marks))"), ("agents", "x''"), ("kinds", "substr(marks, 4)")):
+        change_database(folder, f"UPDATE {table} SET marks = {marks} WHERE height = {changed}")
+        report = await repair(Path(folder))
+        assert report.before.index_problems == (f"the event index omits events of block {changed}",)
+        assert report.after.is_intact
+        await check_answers(running, blocks, is_running=False)
+
+
+@pytest.mark.slow
+async def test_a_release_that_does_not_know_the_index_leaves_no_entry_of_a_deleted_block(running) -> None:
+    folder = running.node.config.data_folder
+    await running.stop()
+    change_database(folder, "DELETE FROM blocks WHERE height > 3")
+    with closing(sqlite3.connect(Path(folder, "world.sqlite"))) as database:
+        for table in ("kinds", "agents", "changes"):
+            assert database.execute(f"SELECT height FROM {table}").fetchall() == [(1,), (2,), (3,)]
