@@ -11,7 +11,7 @@ signatures, has no deadline, because its condition already says who has to act.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.util.clock import parse_time, timestamp
@@ -100,8 +100,8 @@ def check_deadlines(
     message = f"no progress for {STALLED_MS // 60_000} minutes: {'; '.join(dict.fromkeys(overdue))}"
     if causes := [*_describe_nodes(observed), *_describe_rotations(observed)]:
         message += f". Waiting for {listing(causes)}"
-    if suspended := _find_awaited_suspended(observed):
-        message += f". Set spec.suspend to false for {listing(suspended)}"
+    if plan := observed.membership.plan:
+        message += advise_resuming(observed, [plan.members, *(rotation.step for rotation in plan.rotations.values())])
     return Deadlines(waits=tuple(rows), overdue=(true(reasons.DEGRADED, reasons.PROGRESS_DEADLINE_EXCEEDED, message),))
 
 
@@ -182,12 +182,11 @@ def _describe_nodes(observed: ObservedWorld) -> Iterator[str]:
             yield f"{name}: {reason or 'not in sync'}"
 
 
-def _find_awaited_suspended(observed: ObservedWorld) -> list[str]:
-    """Return the suspended validators that have yet to join, or to take a step of a key rotation."""
-    plan = observed.membership.plan
-    steps = [plan.members, *(rotation.step for rotation in plan.rotations.values())] if plan else []
+def advise_resuming(observed: ObservedWorld, steps: Iterable[object]) -> str:
+    """Return a sentence to append to a message if these steps wait for suspended validators, or an empty string."""
     awaited = [name for step in steps if isinstance(step, Wait) and not is_idle(step) for name in step.missing]
-    return [node.name for node in observed.validators if observed.is_suspended(node) and node.node_id in awaited]
+    suspended = [node.name for node in observed.validators if observed.is_suspended(node) and node.node_id in awaited]
+    return f". Set spec.suspend to false for {listing(suspended)}" if suspended else ""
 
 
 def _describe_rotations(observed: ObservedWorld) -> Iterator[str]:

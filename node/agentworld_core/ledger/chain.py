@@ -11,7 +11,7 @@ import bisect
 from collections.abc import Iterable
 from dataclasses import field, fields, replace
 from functools import cached_property
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -192,7 +192,7 @@ def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox |
     """
     at_snapshot = links.height % links.parameters.snapshot_interval == 0
     return ChainState(
-        **{item.name: getattr(links, item.name) for item in fields(ChainLinks)},
+        **_link_fields(links),
         tree=tree,
         snapshot_tree=tree if at_snapshot else since,
         sandbox=sandbox,
@@ -201,7 +201,11 @@ def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox |
 
 def links_of(chain: ChainLinks) -> ChainLinks:
     """Return the head of a chain alone, even if it is a ChainState."""
-    return ChainLinks(**{item.name: getattr(chain, item.name) for item in fields(ChainLinks)})
+    return ChainLinks(**_link_fields(chain))
+
+
+def _link_fields(chain: ChainLinks) -> dict[str, Any]:
+    return {item.name: getattr(chain, item.name) for item in fields(ChainLinks)}
 
 
 def without_state(links: ChainLinks) -> ChainState:

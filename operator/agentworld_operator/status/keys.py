@@ -9,7 +9,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
-from agentworld_control.deadlines import keep_deadline
+from agentworld_control.deadlines import advise_resuming, keep_deadline
 from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MAX_LISTED_GENERATIONS, MembershipKeyStatus
@@ -250,11 +250,9 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
     if isinstance(step, SwitchSigning):
         return true(kind, reasons.SWITCH_SIGNING, f"switching to key {step.key_id} for signing")
     if isinstance(step, Wait) and step.reason != "NotAMember":
-        message = step.message(until=timestamp(step.until_ms or 0))
-        awaited = [node for node in facts.validators if node.node_id in step.missing and step.until_ms is None]
-        if suspended := [node.name for node in awaited if facts.is_suspended(node)]:
-            message += f". Set spec.suspend to false for {listing(suspended)}"
-        return true(kind, step.reason, message)
+        return true(
+            kind, step.reason, step.message(until=timestamp(step.until_ms or 0)) + advise_resuming(facts, [step])
+        )
     return false(kind)
 
 
