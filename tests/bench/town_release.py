@@ -1,4 +1,4 @@
-"""The town against that of release 0.4.0: four validators under two loads, and the replay of a history."""
+"""The town against that of release 0.5.0: four validators under two loads, and the replay of a history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.bench.rounds import alternate, compare_cpu_time, compare_latency, com
 from tests.bench.validators import Validators
 from tests.bench.workloads import PLAIN_AGENTS, plain_actions
 
-OURS, RELEASE, COMMIT, RELEASE_PROTOCOL = "this version", "agent-world 0.4.0", "d09390d0", 6
+OURS, RELEASE, COMMIT, RELEASE_PROTOCOL = "this version", "agent-world 0.5.0", "bb75b01a", 7
 
 
 def measure_town(work_dir: Path, quick: bool) -> list[Result]:

@@ -14,8 +14,7 @@ Errors name the height and the offending field.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.consensus.certificates import check_certificate, round_of
@@ -91,7 +90,7 @@ def replay_bundle(chain: ChainState, bundle: BlockBundle, *, verified: Verified 
     block, certificate = bundle.block, bundle.certificate
     chain = with_rekey(chain, bundle.batch.directory)
     _check_follows_head(chain, block)
-    with _error_context(block.height, "certificate"):
+    with _ErrorContext(block.height, "certificate"):
         check_committed(block, certificate, chain.directory_at(block.height))
     return check_block(chain, block, bundle.batch, verified=verified)
 
@@ -105,7 +104,7 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
     block = bundle.block
     chain = with_rekey(chain, bundle.batch.directory)
     _check_follows_head(chain, block)
-    with _error_context(block.height, "certificate"):
+    with _ErrorContext(block.height, "certificate"):
         check_committed(block, bundle.certificate, chain.directory_at(block.height))
     scheduled = _check_inputs(chain, block, bundle.batch, None)
     has_snapshot = block.height % chain.parameters.snapshot_interval == 0
@@ -146,7 +145,7 @@ def check_standalone(bundle: BlockBundle, directory: Directory) -> None:
     ):
         if stated != expected:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
-    with _error_context(block.height, "certificate"):
+    with _ErrorContext(block.height, "certificate"):
         check_committed(block, bundle.certificate, directory)
     _check_batch_fields(block, bundle.batch)
 
@@ -176,11 +175,11 @@ def _check_inputs(
     """
     _check_batch_fields(block, batch)
     directory = chain.directory_at(block.height)
-    with _error_context(block.height, "block"):
+    with _ErrorContext(block.height, "block"):
         verify(block, _proposer_key(directory, block))
-    with _error_context(block.height, "batch"):
+    with _ErrorContext(block.height, "batch"):
         verify(batch, _proposer_key(directory, batch))
-        with _error_context(None, "directory"):
+        with _ErrorContext(None, "directory"):
             scheduled = plan_directory_change(chain, batch.directory, time_ms=block.timestamp_ms)
         check_actions(batch, chain.parameters, verified)
     return scheduled
@@ -264,7 +263,7 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
         if action.world_id != batch.world_id:
             raise WrongWorld("does not match this world", field=f"actions[{index}].world_id", value=action.world_id)
         if signed_id not in valid_ids:
-            with _error_context(None, f"actions[{index}]"):
+            with _ErrorContext(None, f"actions[{index}]"):
                 check_envelope(action, batch.world_id)
 
 
@@ -279,13 +278,23 @@ def _compare(block: WorldBlock, executed: WorldBlock) -> None:
             raise ExecutionMismatch(block.height, field.name, stated=stated_value, executed=executed_value)
 
 
-@contextmanager
-def _error_context(height: int | None, field_prefix: str) -> Iterator[None]:
-    """Prefix the field of any AgentWorldError raised inside with ``field_prefix``, and its message with the height."""
-    try:
-        yield
-    except AgentWorldError as error:
-        error.field = field_prefix if error.field in (None, field_prefix) else f"{field_prefix}.{error.field}"
-        if height is not None:
-            error.message = f"height {height}: {error.message}"
-        raise
+class _ErrorContext:
+    """Prefixes the field of any AgentWorldError raised inside with ``field_prefix``, and its message with the height.
+
+    A generator with ``contextmanager`` would cost 3 % of an audit.
+    """
+
+    __slots__ = ("_field_prefix", "_height")
+
+    def __init__(self, height: int | None, field_prefix: str):
+        self._height, self._field_prefix = height, field_prefix
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, AgentWorldError):
+            prefix = self._field_prefix
+            error.field = prefix if error.field in (None, prefix) else f"{prefix}.{error.field}"
+            if self._height is not None:
+                error.message = f"height {self._height}: {error.message}"

@@ -160,8 +160,8 @@ def test_kept_instances_leave_room_for_other_modules_and_for_calls_in_python():
     assert [outcome(sandbox, dataclasses.replace(call, input=b"\0"))[0] for call in calls] == ["trap"] * len(calls)
 
 
-# The input has two addresses and a way of writing. A call returns the word at the first address, as the result in a map,
-# and then writes to the second.
+# The input has two addresses and a way of writing. A call returns the word at the first address, as the result in a
+# map, and then writes to the second.
 PEEK_AND_POKE = wasm(
     """(module
   (memory (export "memory") 4)
