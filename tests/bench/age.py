@@ -30,7 +30,7 @@ from tests.bench.rounds import compare_costs, measure_pairs
 from tests.integration.buckets import WORLD_DIR
 from tests.waiting import wait_until
 
-TIME_GOAL, IDLE_GOAL, SEARCH_GOAL = 1 / 1.3, 1 / 1.1, 1 / 3
+TIME_GOAL, IDLE_GOAL, SEARCH_GOAL, ROW_GOAL = 1 / 1.3, 1 / 1.1, 1 / 3, 1 / 1.5
 MAX_SNAPSHOT_PERCENT = 25
 CROWD_AGENTS = 10_000
 IDLE_SECONDS = 15
@@ -71,7 +71,21 @@ def compare_towns(cached: tuple[OldWorld, OldWorld], work_dir: Path, *, pairs: i
                 case=f"{scenario}: time to debug an action at the worst height",
             )
             yield compare_searches(old, scenario=scenario, pairs=pairs)
+            yield compare(
+                lambda town: time_row_search(town, "--gateway", town.gateway_url),
+                (old, young),
+                case=f"{scenario}: time to search a gateway for a row that has never changed",
+                goal=ROW_GOAL,
+            )
+        yield compare(
+            lambda town: time_row_search(town, "--source", str(town.data_dir)),
+            (old, young),
+            case=f"{scenario}: time to search a data directory for a row that has never changed",
+            goal=ROW_GOAL,
+        )
         yield compare_reading(old, str(old.data_dir), scenario=scenario, pairs=pairs)
+        for command in ("verify", "verify --replay"):
+            yield compare_jobs(young, command, pairs=pairs)
 
 
 async def find_worst_heights(town: OldWorld) -> list[int]:
@@ -155,6 +169,20 @@ def compare_searches(town: OldWorld, *, scenario: str, pairs: int) -> Result:
     return compare_costs(seconds, id="age", case=case, unit="s", quantity="time", peer="a validator", goal=SEARCH_GOAL)
 
 
+def time_row_search(town: OldWorld, *source: str) -> float:
+    """The answer is empty in both towns. Each other row has ten times as many changes in the old one."""
+    started = time.perf_counter()
+    output = town.run("events", *source, "--row", "people/nobody")
+    assert output.count("\n") <= 1, output
+    return time.perf_counter() - started
+
+
+def time_command(town: OldWorld, *words: str) -> float:
+    started = time.perf_counter()
+    town.run(*words)
+    return time.perf_counter() - started
+
+
 def compare_reading(town: OldWorld, source: str, *, scenario: str, pairs: int) -> Result:
     def time_events() -> float:
         started = time.perf_counter()
@@ -162,14 +190,17 @@ def compare_reading(town: OldWorld, source: str, *, scenario: str, pairs: int) -
         assert rows > town.height, f"{rows} rows"
         return time.perf_counter() - started
 
-    def time_verify() -> float:
-        started = time.perf_counter()
-        town.run("verify", source)
-        return time.perf_counter() - started
-
-    seconds = measure_pairs(time_events, time_verify, pairs=pairs)
-    case, peer = f"{scenario}: time to export all events of a data directory as CSV", "`verify` without a replay"
+    seconds = measure_pairs(time_events, partial(time_command, town, "verify", "--jobs=1", source), pairs=pairs)
+    case, peer = f"{scenario}: time to export all events of a data directory as CSV", "`verify --jobs 1`"
     return compare_costs(seconds, id="age", case=case, unit="s", quantity="time", peer=peer, goal=1)
+
+
+def compare_jobs(town: OldWorld, command: str, *, pairs: int) -> Result:
+    audit = partial(time_command, town, *command.split(), str(town.data_dir))
+    audit("--to=1")  # a replay compiles the rules into the user's cache
+    seconds = measure_pairs(audit, partial(audit, "--jobs=1"), pairs=pairs)
+    case = f"Town of {town.height:,} blocks with one action each: time of `{command}`"
+    return compare_costs(seconds, id="age", case=case, unit="s", quantity="time", peer="one job")
 
 
 def weigh_snapshots(world: OldWorld, *, agent_count: int) -> Iterator[Result]:

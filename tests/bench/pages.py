@@ -18,6 +18,7 @@ USER_ROWS = {
     "beats": r"CPU|disk",
     "failover": r"median",
     "backup": r"price|time to restore",
+    "age": r"time of `verify --replay`",
     "mesa": r"^Boltzmann.*, 1,000 agents",
     "fleet": r"500 living Worlds: CPU$",
 }
