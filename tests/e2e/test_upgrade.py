@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -113,20 +114,21 @@ def protected_town(old_cluster: Cluster, commit: str, tmp_path: Path) -> Iterato
 
 def print_ticket(town: Town, release: Path, directory: Path) -> str:
     """Return a ticket that the release's plugin has signed."""
-    code = "from agentworld_node.cli import kubectl_plugin; kubectl_plugin()"
+    scripts = tomllib.loads((release / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
+    code = "from {0} import {1}; {1}()".format(*scripts["kubectl-agentworld"].split(":"))
     plugin = ["env", f"PYTHONPATH={release / 'node'}:{release / 'operator'}", sys.executable, "-c", code]
     words = ("share", "town", "--player=ada", f"--public={town.url}", "-ojson")
     output = run_plugin(town.namespace, directory, *words, program=plugin)
     return json.loads(output)["tickets"][0]["token"]
 
 
-@pytest.mark.parametrize("commit", ["d09390d0"])
+@pytest.mark.parametrize(("commit", "protocol"), [("d09390d0", 6), ("bb75b01a", 7)])
 def test_protected_town_loses_nothing_in_upgrades_of_software_and_protocol_and_restores_afterward(
-    protected_town: BackedUpTown, release: Path, tmp_path: Path
+    protected_town: BackedUpTown, release: Path, protocol: int, tmp_path: Path
 ) -> None:
     town, namespace = protected_town, protected_town.namespace
     genesis_hash, old_pods, module = town.status["genesisHash"], uids(town), town.module()["version"]
-    assert town.read("value", "rules") == {"number": 6}
+    assert town.read("value", "rules") == {"number": protocol}
     ticket = print_ticket(town, release, tmp_path)
 
     with town.under_load() as traffic, Traffic(town.url, **{**town.credentials, "token": ticket}) as player:
