@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -31,6 +31,8 @@ from agentworld_client.credentials import get_endpoint_finder
 from agentworld_client.source import WorldSource
 
 MAX_JOBS = 256
+_Opened = tuple[WorldSource, Callable[..., AbstractAsyncContextManager[WorldSource]]]
+"""A source, and the function with which a worker opens it again."""
 
 
 @command(app)
@@ -86,22 +88,14 @@ async def verify(
     """
     if source and bucket is not None:
         raise typer.BadParameter("specify either SOURCE or --bucket", param_hint="--bucket")
-    reopen: Callable[..., AbstractAsyncContextManager[WorldSource]] = partial(open_source, source or gateway)
-    # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
     if bucket is not None or filename or region or identity or (source or "").startswith("s3://"):
-        from agentworld_cli.bucket_restore import open_bucket_until, open_checked_bucket  # slow to import
-        from agentworld_supervisor.manifests import documents_in
-
-        url, documents = bucket or source, documents_in(filename or [])  # a pipe can be read only once
-        opening: AbstractAsyncContextManager[WorldSource] = open_checked_bucket(
-            url, documents, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
+        # The arguments of `agentworld restore` work too: a URL without --bucket, or only the manifests.
+        opening = _open_bucket(
+            bucket or source, filename or [], identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
         )
-        reopen = partial(open_bucket_until, url, documents, region=region, up_to=up_to)
     else:
-        opening = reopen()
-    async with opening as world_source:
-        if data_dir := getattr(world_source, "data_dir", None):  # in a running world, a worker might pick another node
-            reopen = partial(open_source, str(data_dir))
+        opening = _open_place(source or gateway)
+    async with opening as (world_source, reopen):
         setup = WorkerSetup(reopen, new_sandbox if replay else None, store, get_endpoint_finder())
         verifier = ParallelVerifier(await world_source.genesis(), setup, jobs=jobs, trusted_genesis=genesis_hash)
         warning = await catch_up(world_source, up_to)
@@ -113,3 +107,30 @@ async def verify(
     return Answer(
         report.as_dict() | link | warning, lambda: print_verification_report(report, pinned=genesis_hash is not None)
     )
+
+
+@asynccontextmanager
+async def _open_place(place: str) -> AsyncIterator[_Opened]:
+    async with open_source(place) as source:
+        # In the directory of a running world, a worker might pick another node.
+        yield source, partial(open_source, str(getattr(source, "data_dir", place)))
+
+
+@asynccontextmanager
+async def _open_bucket(
+    url: str | None,
+    files: list[Path],
+    *,
+    identity: Path | None,
+    region: str,
+    genesis_hash: str | None,
+    up_to: int | None,
+) -> AsyncIterator[_Opened]:
+    from agentworld_cli.bucket_restore import open_bucket_until, open_checked_bucket  # slow to import
+    from agentworld_supervisor.manifests import documents_in
+
+    documents = documents_in(files)  # a pipe can be read only once
+    async with open_checked_bucket(
+        url, documents, identity=identity, region=region, genesis_hash=genesis_hash, up_to=up_to
+    ) as source:
+        yield source, partial(open_bucket_until, url, documents, region=region, up_to=up_to)
