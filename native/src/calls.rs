@@ -182,7 +182,7 @@ pub struct Slot {
     /// The initial memory of the module. It is saved only at the second call, because many slots get just one.
     image: Option<Image>,
     used: Option<Live>,
-    /// Whether an instance that is gone has had a provisional reset that was incomplete.
+    /// Whether an instance that is gone has had a provisional reset that may have missed a page.
     has_missed_write: bool,
 }
 

@@ -81,7 +81,7 @@ impl MemoryReset {
         }
     }
 
-    /// Asks the kernel for the written pages, and returns whether all resets since the last time were complete.
+    /// Asks the kernel for the written pages, and returns whether the resets since the last time have missed none.
     pub fn confirm(&mut self) -> bool {
         let was_provisional = std::mem::take(&mut self.is_unconfirmed);
         let Some(written) = &mut self.written else { return true };

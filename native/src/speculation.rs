@@ -88,11 +88,10 @@ impl Prediction {
     }
 }
 
-/// A call's input state, its output, the fuel that it used, and its read set unless that is empty.
-type CallResult = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
+/// The fields of Python's `SpeculativeResult`.
+type CallResult = (Option<Vec<u8>>, Vec<u8>, u64, Option<ReadSet>);
 
-/// Makes a run of calls, and returns the results up to the first call that fails or exceeds a limit above. If the slot
-/// cannot confirm its provisional resets, only the first result is returned.
+/// Makes a run of calls, and returns the results up to the first call that fails or exceeds a limit above.
 ///
 /// Each input is a pair of the bytes before and after the module's state. `prefix` is the key prefix of its rows.
 #[pyfunction]
@@ -129,13 +128,14 @@ pub fn call_in_a_row(
             bytes_left = read_set.bytes_left;
             let state = prediction.module_state.clone();
             let applied = prediction.apply_output(&output, prefix);
-            results.push((state, output, fuel, (!read_set.is_empty()).then_some(read_set)));
+            results.push((Some(state), output, fuel, (!read_set.is_empty()).then_some(read_set)));
             if applied.is_err() || started.elapsed() > MAX_DURATION {
                 break;
             }
         }
         if is_long && !slot.confirm_resets() {
-            results.truncate(1);
+            // The caller still needs these results, to charge their fuel to the block's limit on speculation.
+            results.iter_mut().skip(1).for_each(|(state, ..)| *state = None);
         }
         Ok(results)
     })

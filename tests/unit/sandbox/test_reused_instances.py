@@ -192,10 +192,12 @@ class Runs:
         self._memory = (bytes(13) + b"data" * 50_000).ljust(2**18, b"\0")
 
     def make(self, *first_calls, padding=0):
-        """Return the number of results. The host writes the input at an address that ``padding`` selects."""
+        """Return the number of valid results. The host writes the input at an address that ``padding`` selects."""
         calls = [*first_calls, *[(20, 20, STORE)] * RUN_LENGTH][:RUN_LENGTH]
         inputs = [(struct.pack("<3I", *call), bytes(padding if not number else 0)) for number, call in enumerate(calls)]
         results = self._sandbox.call_in_a_row(self._call, inputs, rows=b"", state=b"")
+        self.fuel_used = sum(result.fuel_used for result in results)
+        results = [result for result in results if result.state is not None]
         assert [result.output[9:] for result in results] == [
             self._memory[at : at + 4] for at, _, _ in calls[: len(results)]
         ]
@@ -209,10 +211,13 @@ class Runs:
 
 @needs_page_map
 @pytest.mark.parametrize("end", [STORE, GROW, TRAP])
-def test_a_run_that_writes_a_new_page_is_cut_to_its_first_call(end):
+def test_after_a_write_to_a_new_page_only_the_first_result_is_valid_but_all_report_their_fuel(end):
     runs, calls = Runs(), [(20, 20, STORE), (20, 90_000, FILL), (90_000, 20, STORE), (20, 20, end)]
     runs.gain_trust()
     assert runs.make(*calls) == 1
+    wasted_fuel = runs.fuel_used
+    runs.make(calls[0], (20, 20, TRAP))
+    assert wasted_fuel > runs.fuel_used
     assert runs.make(*calls) > 1
 
 
