@@ -46,7 +46,7 @@ MAX_SHOWN_FINDINGS = 20
 
 @command(store_app)
 def check(data: DataOption) -> Answer:
-    """Verify the hash of every blob, and that all data that the blocks refer to is present.
+    """Verify the hash of every blob, the indexes, and that all data that the blocks refer to is present.
 
     The command changes nothing. It exits with code 4 if data is damaged or missing, and with code 1 if the directory
     cannot be checked, for example because its node is running.

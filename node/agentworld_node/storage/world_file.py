@@ -62,7 +62,7 @@ EXAMINED, EXAMINED_FIRST, EXAMINED_LAST = "examined", "examined_first", "examine
 """Keys in the ``facts`` table: the end of the first range of heights that ``KeptSnapshots`` has examined, and both ends
 of the second range."""
 _APPLICATION_ID = 0x61775732
-# Earlier releases with the same format do not create these, and ignore the tables.
+# Earlier releases with the same format do not create these tables or the trigger, and ignore the tables.
 _ADDED_TABLES = (
     # Each blob of the kept snapshots, with the height of the latest one that has it. No manifest is shared, so every
     # kept snapshot has at least one row.
@@ -248,7 +248,7 @@ class WorldFile(SqliteFile):
         self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            if not all(map(self._has_table, ("kept", "unindexed", *_INDEX_TABLES))):
+            if not all(map(self._schema_has, ("kept", "unindexed", *_INDEX_TABLES))):
                 with self.transaction() as connection:
                     for statement in _ADDED_TABLES:
                         connection.execute(statement)
@@ -257,7 +257,8 @@ class WorldFile(SqliteFile):
                 self._reader = self._connect(timeout_seconds=0)
             self._checkpointed_version = self._data_version()
 
-    def _has_table(self, name: str) -> bool:
+    def _schema_has(self, name: str) -> bool:
+        """Return whether there is a table or a trigger of this name."""
         return bool(self._rows("SELECT 1 FROM sqlite_master WHERE name = ?", name))
 
     def _prepare(self) -> None:
@@ -733,8 +734,8 @@ class WorldFile(SqliteFile):
         return False
 
     def _has_index_table(self, table: str) -> bool:
-        """Return false for a table that a read-only database of an earlier release lacks."""
-        return self._reader is not None or self._has_table(table)
+        """Return whether a table of the event index exists. A read-only database of an earlier release may lack it."""
+        return self._reader is not None or self._schema_has(table)
 
     def unindexed_heights(self, start: int, end: int, *, limit: int) -> list[int]:
         """Return up to ``limit`` heights in the range ``[start, end)`` whose blocks lack an entry in the index."""
@@ -752,7 +753,8 @@ class WorldFile(SqliteFile):
         for table, names in zip(_INDEX_TABLES, keys, strict=True):
             if names and self._has_index_table(table):
                 joins.append(f"LEFT JOIN {table} USING (height)")
-                conditions.append(" OR ".join([f"{table}.marks IS NULL", *[f"instr({table}.marks, ?)"] * len(names)]))
+                has_mark = f"instr(CAST({table}.marks AS BLOB), ?)"  # one flipped bit makes a blob a text
+                conditions.append(" OR ".join([f"{table}.marks IS NULL", *[has_mark] * len(names)]))
                 fingerprints += map(fingerprint, names)
         return self._select_heights(" ".join(joins), conditions, start, end, *fingerprints, limit)
 
@@ -818,7 +820,7 @@ class WorldFile(SqliteFile):
 
     def kept_before(self, height: int) -> int:
         """Return the height of the latest kept snapshot at or below ``height``, or 0."""
-        if not self._has_table("kept"):  # a read-only database of an earlier release
+        if not self._schema_has("kept"):  # a read-only database of an earlier release
             return 0
         return self._rows("SELECT max(height) FROM kept WHERE height <= ?", height)[0][0] or 0
 

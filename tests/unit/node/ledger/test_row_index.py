@@ -170,6 +170,11 @@ async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(runnin
     change_database(folder, "DELETE FROM kinds WHERE height = 2")
     assert check(Path(folder)).is_intact, "a block without an entry is still searched"
 
+    for table in ("kinds", "agents", "changes"):
+        change_database(folder, f"UPDATE {table} SET marks = CAST(x'c2' || marks AS TEXT)")
+        await check_answers(running, blocks, is_running=False)
+    assert (await repair(Path(folder))).after.is_intact
+
     for table, marks in (("changes", "zeroblob(length(marks))"), ("agents", "x''"), ("kinds", "substr(marks, 4)")):
         change_database(folder, f"UPDATE {table} SET marks = {marks} WHERE height = {changed}")
         report = await repair(Path(folder))
