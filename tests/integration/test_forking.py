@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,8 +15,17 @@ from agentworld.world import World
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from tests.integration.test_genesis_modules import MODULES, copy_modules, run_json
-from tests.integration.worlds import CLI, LocalWorld, agents, registrations, run_cli, verify, world
-from tests.waiting import until
+from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, verify, world
+
+# The fork takes only milliseconds, so a signal from another process could come too late.
+DIE_BEFORE_THE_LAST_STEP = """
+import os, runpy, signal, sys
+def die(event, arguments):
+    if event == "os.rename" and str(arguments[0]).endswith(".first.new"):
+        os.kill(os.getpid(), signal.SIGKILL)
+sys.addaudithook(die)
+runpy.run_module("agentworld_node", run_name="__main__")
+"""
 
 
 @asynccontextmanager
@@ -54,14 +65,8 @@ async def test_agents_keep_acting_in_forks_of_a_running_world_and_of_its_archive
 
             # A fork command that is killed must not leave a data directory at the target path.
             words = ["fork", "--as", "first", "--height", str(height), "--gateway", client.url, "--data", str(first)]
-            killed = await asyncio.create_subprocess_exec(*CLI, *words)
-
-            async def has_begun() -> bool:
-                return (tmp_path / ".first.new").exists() or killed.returncode is not None
-
-            await until(has_begun, "the new folder is being made")
-            killed.kill()
-            await killed.wait()
+            killed = await asyncio.create_subprocess_exec(sys.executable, "-c", DIE_BEFORE_THE_LAST_STEP, *words)
+            assert await killed.wait() == -signal.SIGKILL
             assert not first.exists()
 
             made = await run_json(*words)
