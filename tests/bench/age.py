@@ -112,7 +112,7 @@ def time_recovery(town: OldWorld, *, work_dir: Path) -> float:
     with restored.serving_bucket():
         started = time.perf_counter()
         restored.run("restore", "--from-snapshot", "-f", "world.yaml", "--identity", "identity.txt")
-        with restored.running():
+        with restored.running("--skip-takeover"):
             height = asyncio.run(restored.commit_action())
             seconds = time.perf_counter() - started
     assert height > town.height, f"the restored town has continued at block {height}"

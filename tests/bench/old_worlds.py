@@ -100,12 +100,12 @@ class OldWorld:
         return done.stdout
 
     @contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self, *down_options: str) -> Iterator[None]:
         try:
             self.run("up", "-f", "world.yaml", "--port", str(self.gateway_port), "--detach")
             yield
         finally:
-            self.run("down")
+            self.run("down", *down_options)
 
     @contextmanager
     def serving_bucket(self) -> Iterator[None]:
