@@ -182,7 +182,7 @@ class MembershipResult:
     """Whether the nodes may hold a next directory other than ``pending``, such as one that key holders submitted."""
 
     has_quorum: bool = False
-    """Whether a quorum is in sync. Without one, a directory can wait in the nodes' memory, where no status shows it."""
+    """Whether a quorum can vote. Without one, a directory can wait in the nodes' memory, where no status shows it."""
 
     unwanted_changes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """For the file name of each outdated draft in ``unsigned``, the changes that the manifests no longer ask for."""
@@ -416,8 +416,10 @@ class _MembershipReconciler:
     ) -> MembershipResult:
         """Add the plan for the requested revocations, the state of the quorum, and a rejection that still applies."""
         used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
-        present = self._present_members(current)
-        has_quorum = is_quorum(current, present)
+        # A validator whose only key is revoked is in sync, but cannot help to commit a directory.
+        statuses = self._observation.statuses
+        voters = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
+        has_quorum = is_quorum(current, [*voters, *self._remote_reports(current)])
         # The nodes may activate this directory even if it trusts a key that is revoked by now.
         stored_next = (
             signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
@@ -430,7 +432,7 @@ class _MembershipReconciler:
                 result.statements,
                 own_key_ids={*self._key_ids(), *used_ids},
                 omitted=self._history.omitted,
-                present=present,
+                present=self._present_members(current),
                 pending=stored_next,
                 is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
             ),

@@ -84,6 +84,13 @@ def test_the_rotation_of_a_suspended_validator_names_its_remedy() -> None:
     check_seed(2619377845)
 
 
+@pytest.mark.slow
+def test_a_refused_directory_is_not_signed_again_while_a_revoked_validator_leaves_no_quorum() -> None:
+    steps = [("go-offline", 6332), ("delete", 437), ("revoke", 8763), ("scale", 4431), ("patch-validator", 8894)]
+    run = simulate(3752786386, steps=steps)
+    assert run.violation is None, "\n".join(run.lines)
+
+
 @pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
