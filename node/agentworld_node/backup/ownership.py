@@ -56,6 +56,8 @@ TAKEOVER_SECONDS = 180.0
 CANDIDATE_POLL_SECONDS = 10.0
 FIRST_LOOK_SECONDS = 30.0
 """The longest time that a restored node delays its votes for a bucket that does not answer, and may be lost."""
+LOST_SECONDS = 600.0
+"""The time after which a bucket that has never answered a node counts as lost."""
 TICK_SECONDS = 1.0
 MAX_RECLAIM_SECONDS = 86_400.0
 """The longest pause of a former owner after an objection. The pause doubles, because each claim adds records."""
@@ -96,6 +98,7 @@ class _View:
 
     bucket: BucketState
     instance: Instance
+    created_at: float
     owners: Owners = dataclasses.field(default_factory=Owners)
     standing: Standing | None = None
     error: str = ""
@@ -135,7 +138,7 @@ class BucketOwnership:
 
     def __post_init__(self) -> None:
         self._ledger = self.bucket.ledger
-        self._known = _View(bucket=BucketState(spec=None), instance=Instance())
+        self._known = _View(bucket=BucketState(spec=None), instance=Instance(), created_at=time.monotonic())
         self._lock = asyncio.Lock()
         self._first_look_until = time.monotonic() + FIRST_LOOK_SECONDS
 
@@ -143,7 +146,7 @@ class BucketOwnership:
     def _view(self) -> _View:
         state, instance = self.bucket.state, self.bucket.settings.content.instance
         if state is not self._known.bucket or instance != self._known.instance:
-            self._known = _View(bucket=state, instance=instance)
+            self._known = _View(bucket=state, instance=instance, created_at=time.monotonic())
         return self._known
 
     @property
@@ -163,6 +166,12 @@ class BucketOwnership:
         if self.standing is not None or time.monotonic() >= self._first_look_until:
             return False
         return self._view.instance.is_restored and self._stored_standing() != Standing.OWNER.value
+
+    @property
+    def is_bucket_lost(self) -> bool:
+        """Whether the bucket has failed for ``LOST_SECONDS``, and has never told this node who owns it."""
+        view = self._view
+        return self.standing is None and bool(view.error) and time.monotonic() >= view.created_at + LOST_SECONDS
 
     @property
     def expects_answer(self) -> bool:

@@ -503,7 +503,8 @@ class HistoryFetcher:
         """Return whether the world was restored from another bucket, and its own has never said what is pruned."""
         if self.bucket is None or self.bucket.settings.content.restored is None or self.ledger.retention.archived:
             return False
-        return self.bucket.ownership.standing is None and bool(self.bucket.ownership.problem)
+        # A short outage must not start the download of a history that the node would prune.
+        return self.bucket.ownership.is_bucket_lost
 
     async def _backfill_batch(self, lowest: int) -> None:
         """Fetch and store one batch of blocks directly below the ledger's first height, down to ``lowest`` at most.

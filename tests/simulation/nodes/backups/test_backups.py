@@ -42,6 +42,11 @@ def test_new_lives_violate_no_oracle(request: pytest.FixtureRequest, offset: int
     check_seed(int((request.config.getoption("--rotate") or "0")[:8], 16) + offset)
 
 
+@pytest.mark.slow
+def test_an_outage_at_the_start_does_not_make_a_pruning_copy_fetch_its_history() -> None:
+    check_seed(3752786358)
+
+
 @pytest.mark.long
 def test_every_step_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()

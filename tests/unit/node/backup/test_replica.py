@@ -9,8 +9,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agentworld_client.bucket.restorable import check_restorable
+from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.world_spec import RestoreSpec
-from agentworld_node.sync import bucket_fallback
+from agentworld_core.planning.node_config import Instance
+from agentworld_node.backup import ownership
+from agentworld_node.sync import backfill, bucket_fallback
 from tests.unit.node.backup.test_segments import Bucket, chain
 from tests.unit.node.material import settings_of
 
@@ -50,3 +53,23 @@ async def test_a_failed_bucket_does_not_hold_up_a_node_at_its_restore_point(
     ledger.height += len(await fallback.fetch_blocks(2))
     await fallback.fetch_blocks(3)
     assert fallback.is_restoring == waits
+
+
+async def test_a_pruning_node_fetches_the_whole_history_only_if_its_own_bucket_stays_away(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = Mock(monotonic=Mock(return_value=1000.0))
+    monkeypatch.setattr(ownership, "time", clock)
+    ledger = Mock(height=600, first_height=500, failure=None, retention=Mock(keeps_history=True, archived=0))
+    ledger.genesis.parameters.snapshot_interval, ledger.facts.backup_standing = 100, ""
+    settings = settings_of(restored=RestoreSpec(height=600), instance=Instance(id="a" * 32, is_restored=True))
+    bucket = Mock(ledger=ledger, settings=settings, awaits_credentials=False)
+    connect = Mock(side_effect=NotAvailable("the bucket is unreachable"))
+    bucket.ownership = ownership.BucketOwnership(bucket=bucket, connect=connect, use_checksums=Mock())
+    history = backfill.HistoryFetcher(ledger=ledger, content=Mock(), bucket=bucket, lowest_needed=lambda: 500)
+
+    await bucket.ownership.look_if_due()
+    assert "unreachable" in bucket.ownership.problem
+    assert history._target_height() == 500
+    clock.monotonic.return_value += ownership.LOST_SECONDS
+    assert history._target_height() == 1
