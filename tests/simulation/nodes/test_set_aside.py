@@ -12,6 +12,8 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
+from agentworld_core.ledger.dispute_notices import NOTICE_VALID_MS
+from agentworld_core.ledger.vetoes import RESEND_WAIT_MS
 from agentworld_core.messages import PRECOMMIT, Receipt, Vote
 from tests.effort import few_of
 from tests.simulation.kernel import Violation
@@ -108,9 +110,13 @@ async def a_validator_that_missed_the_notices_commits_nothing(world):
     for _ in range(8):
         await asyncio.sleep(1)
         await world.expect(sign_moves(bob, PLAIN))
-    await asyncio.sleep(30)
-    if any(world.is_committed(move.action_id) for move in moves) or len(world.node(absent).mempool):
-        raise Violation("DROPPED", f"{absent} has committed or kept an action that was set aside")
+    # Without a lease, its first proposal may be the last one. The others then repeat their objection, their last
+    # notice stays valid, and the adopted veto stays firm, each for NOTICE_VALID_MS.
+    await asyncio.sleep((3 * NOTICE_VALID_MS + RESEND_WAIT_MS) / 1000 + 1)
+    if any(world.is_committed(move.action_id) for move in moves):
+        raise Violation("DROPPED", f"{absent} has committed an action that was set aside")
+    if len(world.node(absent).mempool):
+        raise Violation("DROPPED", f"{absent} has kept an action that was set aside")
     await world.expect(moves, seconds=3)
 
 
