@@ -58,6 +58,7 @@ def pytest_sessionstart() -> None:
     down._incomplete_backup_warning = describe_missing
     dialect.adapt, dialect.parse_adapted = rewrites.adapt, rewrites.parse_adapted
     Node.not_ready = lambda node: node.health.not_ready()
+    Node.availability = property(lambda node: node.health.availability)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
