@@ -155,8 +155,11 @@ class _Run:
 def shrink(seed: int, bug: Bug | None = None) -> tuple[list[Step], Outcome]:
     """Return the fewest steps found that violate the same oracle as the seed's, and their outcome."""
     steps, best = steps_of(seed), simulate(seed, bug)
-    size = len(steps) // 2 if best.violation else 0
-    while size:
+    if not best.violation:
+        return steps, best
+    halves = [(len(steps) >> shift,) * 2 for shift in range(1, len(steps).bit_length())]
+    # An edit and its undoing can only go together, so the last passes try pairs at every position.
+    for size, stride in [*halves, (2, 1), (1, 1)]:
         start = 0
         while start < len(steps):
             fewer = steps[:start] + steps[start + size :]
@@ -164,6 +167,5 @@ def shrink(seed: int, bug: Bug | None = None) -> tuple[list[Step], Outcome]:
             if outcome.invariant == best.invariant:
                 steps, best = fewer, outcome
             else:
-                start += size
-        size //= 2
+                start += stride
     return steps, best
