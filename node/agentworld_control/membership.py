@@ -331,10 +331,11 @@ class _MembershipReconciler:
             wrong_keys=key_errors,
             lost=tuple(name for name, _ in key_errors),
             active={name: self._active_key(name, current) for name in self._keys},
-            peer_ids=self._peer_ids(current),
             statements=signed.revocations,
             archived_key_ids=archived_ids,
         )
+        has_quorum = current is not None and is_quorum(current, self._voters(result))
+        result = replace(result, has_quorum=has_quorum, peer_ids=self._peer_ids(current, has_quorum=has_quorum))
         if current is not None:
             return await self._reconcile_with_directory(current, result, before, signed, acting=acting)
         result = replace(result, revocations=RevocationPlan(unknown=self._still_unknown(before)))
@@ -414,12 +415,8 @@ class _MembershipReconciler:
     def _with_revocation_plan(
         self, current: Directory, result: MembershipResult, before: MembershipResult, signed: SignedDocuments
     ) -> MembershipResult:
-        """Add the plan for the requested revocations, the state of the quorum, and a rejection that still applies."""
+        """Add the plan for the requested revocations, and a rejection that still applies."""
         used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
-        # A validator whose only key is revoked is in sync, but cannot help to commit a directory.
-        statuses = self._observation.statuses
-        voters = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
-        has_quorum = is_quorum(current, [*voters, *self._remote_reports(current)])
         # The nodes may activate this directory even if it trusts a key that is revoked by now.
         stored_next = (
             signed.directory if signed.directory and is_valid_successor(current, signed.directory, ()) else None
@@ -432,12 +429,11 @@ class _MembershipReconciler:
                 result.statements,
                 own_key_ids={*self._key_ids(), *used_ids},
                 omitted=self._history.omitted,
-                present=self._present_members(current),
+                present=self._in_sync_ids(current),
                 pending=stored_next,
                 is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
             ),
-            has_quorum=has_quorum,
-            refused_directory=self._lasting_refusal(current, before, has_quorum=has_quorum),
+            refused_directory=self._lasting_refusal(current, before, has_quorum=result.has_quorum),
             refused_until_ms=before.refused_until_ms,
         )
 
@@ -643,7 +639,7 @@ class _MembershipReconciler:
         trusted = [entry.key_id for entry in directory.governance] if directory else []
         return next((item.key_id for item in reversed(ring.generations) if item.key_id in trusted), "")
 
-    def _peer_ids(self, current: Directory | None) -> dict[str, str]:
+    def _peer_ids(self, current: Directory | None, *, has_quorum: bool) -> dict[str, str]:
         """Return the network identity (peer ID) to list in the directory for each validator, by name.
 
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
@@ -652,7 +648,6 @@ class _MembershipReconciler:
         identity that has been replaced is never listed again, because it may have leaked.
         """
         peer_ids = dict(self._observation.peer_ids)
-        has_quorum = current is not None and is_quorum(current, self._present_members(current))
         for node in self._validators:
             member = find_member(current, node.node_id) if current is not None else None
             report, stored = self._reports.get(node.name), peer_ids.get(node.name, "")
@@ -668,11 +663,17 @@ class _MembershipReconciler:
         """Return the key IDs of all generations of all MembershipKeys of the world."""
         return [item.key_id for key in self._topology.keys for item in self._backend.ring(key.name).generations]
 
-    def _present_members(self, current: Directory) -> list[str]:
-        """Return the IDs of the local and remote validators that are in sync and can therefore vote."""
+    def _in_sync_ids(self, current: Directory) -> list[str]:
+        """Return the IDs of the validators that are in sync, including those that a pending directory may add."""
         reports = {node.node_id: self._reports[node.name] for node in self._validators if node.name in self._reports}
         local = [name for name, report in reports.items() if report.in_sync and is_heard(current, name, report.peer_id)]
         return [*local, *self._remote_reports(current)]
+
+    def _voters(self, result: MembershipResult) -> list[str]:
+        """Return the IDs of the members that can vote. One whose only key is revoked cannot, although it is in sync."""
+        statuses = self._observation.statuses
+        local = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
+        return [*local, *result.present_elsewhere(statuses.values())]
 
     def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
         """Return a synthetic report for each remote member that a local node sees as in sync, by member ID.

@@ -172,6 +172,8 @@ class InMemory(ControlPlane):
         self.store = MemoryBackend(self.chain)
         self.genesis: Any = None
         self.declared: Any = None
+        self.identities: dict[str, str] = {}
+        """The network identities that have replaced the first ones, by node."""
 
     def edit(self, *manifests: dict[str, Any]) -> None:
         self.declared = declared(*manifests, current=self.declared)
@@ -183,7 +185,7 @@ class InMemory(ControlPlane):
         self.now_ms += 1_000
         running = [place[1] for place in self.store.entries if place[0] == "folder"]
         topology: Topology = self.declared.topology(running)
-        peer_ids = {node.name: f"peer-{node.name}" for node in topology.nodes}
+        peer_ids = {node.name: self._identity(node.name) for node in topology.nodes}
         for key in keys_in_use(topology):
             if not self.store.ring(key.name).generations:
                 await self.store.make_key(key, key.spec.generation)
@@ -198,6 +200,9 @@ class InMemory(ControlPlane):
         self.seen = await reconcile_membership(self.store, seen, acting=acting, before=self.seen)
         self.chain.advance()
 
+    def _identity(self, node: str) -> str:
+        return self.identities.get(node, f"peer-{node}")
+
     def _status(self, node: str) -> NodeStatus:
         current, announced = self.directories[-1], self.chain.announced
         key_ids, active = self.store.entries["folder", node]
@@ -206,11 +211,12 @@ class InMemory(ControlPlane):
         usable = [key_id for key_id in key_ids if key_id in trusted and key_id not in self.revoked(node)]
         return NodeStatus(
             node_id=node,
-            peer_id=f"peer-{node}",
+            peer_id=self._identity(node),
             sync_state=LAGGING if node in self.behind else IN_SYNC,
             directory=Epoch(epoch=current.epoch),
             pending=None if announced is None else Epoch(epoch=announced.epoch),
             revoked=tuple(sorted(self.revoked(node))),
+            voting=bool(usable),
             active_key_id=active if active in usable else next(reversed(usable), ""),
         )
 

@@ -19,7 +19,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_control.backend import SignedDocuments
-from agentworld_core.errors import StateMismatch
+from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     check_first_directory,
@@ -168,6 +168,28 @@ async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose
     home.away.clear()
     await home.settle()
     assert home.directories[-1].fault_model == "Byzantine"
+
+
+async def test_new_identity_is_not_proposed_while_the_quorum_needs_a_revoked_validator(
+    home: InMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_given: Any) -> None:
+        raise InvalidField("has no new key yet")
+
+    await home.begin(world(4))
+    with monkeypatch.context() as patch:
+        patch.setattr(home.store, "make_key", refuse)
+        home.edit(key(revoked=revoked(home.seen.active["aurora-0"])))
+        await home.passes(8)
+        offered = len(home.chain.offered)
+        home.identities["aurora-1"] = "another"
+        await home.passes(8)
+        assert [item.reason for item in home.chain.offered[offered:]] == []
+        del home.identities["aurora-1"]
+    await home.settle()
+    home.identities["aurora-1"] = "another"
+    await home.settle()
+    assert home.directories[-1].members[1].peer_id == "another"
 
 
 async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(home: ControlPlane) -> None:
