@@ -127,9 +127,9 @@ ALIASES = {
     "agentworld_client.judge:Genesis": "agentworld_core.messages:Genesis",
     "agentworld_client.judge:InvalidField": "agentworld_core.errors:InvalidField",
     "agentworld_client.judge:MemberRevocations": "agentworld_client.status:MemberRevocations",
-    "agentworld_client.judge:MembershipPass": "agentworld_control.membership:MembershipResult",
+    "agentworld_client.judge:MembershipPass": "agentworld_control.membership_result:MembershipResult",
     "agentworld_client.judge:NodeStatus": "agentworld_client.status:NodeStatus",
-    "agentworld_client.judge:Observation": "agentworld_control.membership:Observation",
+    "agentworld_client.judge:Observation": "agentworld_control.membership_result:Observation",
     "agentworld_client.judge:Revocation": "agentworld_core.messages:Revocation",
     "agentworld_client.judge:STALLED_MS": "agentworld_control.health_checks:STALLED_MS",
     "agentworld_client.judge:Situation": "agentworld_control.observed:ObservedWorld",
@@ -183,7 +183,8 @@ ALIASES = {
     "agentworld_client.membership_driver:Ed25519Signer": "agentworld_core.signing:Ed25519Signer",
     "agentworld_client.membership_driver:GenesisModule": "agentworld_core.messages:GenesisModule",
     "agentworld_client.membership_driver:Home": "agentworld_control.backend:Backend",
-    "agentworld_client.membership_driver:MembershipPass": "agentworld_control.membership:MembershipResult",
+    "agentworld_client.membership_driver:KeyEntry": "agentworld_core.messages:KeyEntry",
+    "agentworld_client.membership_driver:MembershipPass": "agentworld_control.membership_result:MembershipResult",
     "agentworld_client.membership_driver:PartyCollector": (
         "agentworld_control.signature_collector:PartySignatureCollector"
     ),

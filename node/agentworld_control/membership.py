@@ -22,22 +22,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Any
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus, in_step
+from agentworld_client.status import in_step
 from agentworld_client.util.clock import parse_time
 from agentworld_control.backend import Backend, SignedDocuments, order_revocations
-from agentworld_control.signature_collector import (
-    PartySignatureCollector,
-    SignatureCollector,
-    governance_names,
-    governance_signers,
-)
-from agentworld_core.dataclass import dataclass
+from agentworld_control.lost_keys import recover_keys
+from agentworld_control.membership_result import MembershipResult, Observation, Refusal
+from agentworld_control.signature_collector import PartySignatureCollector, SignatureCollector, governance_signers
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.cosigning import Cosigner, MembershipHistory
 from agentworld_core.membership.directory import (
@@ -56,10 +52,9 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.membership.directory_chain import DirectoryChain
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation, is_listed, select_recent
-from agentworld_core.membership.rotation import KEPT_GENERATIONS, NodeReport, RefusedChange, Rotation, Wait
-from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
+from agentworld_core.membership.rotation import KEPT_GENERATIONS, NodeReport, Rotation, Wait
+from agentworld_core.messages import Directory, Revocation, RevokedKey
 from agentworld_core.planning.member_changes import is_heard
 from agentworld_core.planning.membership import (
     MembershipInputs,
@@ -79,190 +74,12 @@ from agentworld_core.planning.revocations import (
     RevocationPlan,
     plan_revocations,
 )
-from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import signed_bytes, valid_signatures
 
 log = logging.getLogger(__name__)
 
 REFUSAL_BACKOFF_MS = 10_000
 """How long to wait before signing another directory after all nodes have permanently rejected one."""
-
-_PARTY_NAME_TAKEN_REMEDY = (
-    "restore the key from a backup, or ask the other parties to admit a new card with --replace. If this control plane"
-    " has never been the party {party}, the name is already taken and you must choose another party name"
-)
-
-
-@dataclass(frozen=True, kw_only=True)
-class Observation:
-    """The observed state of a world, which is the input of one membership reconcile.
-
-    Nodes are keyed by the name of their Validator resource or gateway, and ``now_ms`` is Unix time. ``statuses`` holds
-    only the nodes that currently respond. ``peer_ids`` are the validators' stored network identities.
-    ``members_known_at`` is a block height that the world has reached; nodes below it may know only an outdated
-    membership.
-    """
-
-    topology: Topology
-    genesis: Genesis | None
-    statuses: Mapping[str, NodeStatus]
-    peer_ids: Mapping[str, str]
-    now_ms: int
-    members_known_at: int = 0
-    kept_key_ids: Collection[str] = ()
-    """The IDs of the validator keys that the backend still stores.
-
-    They identify a member as local even after its manifest is deleted, so that the backend can remove it.
-    """
-    unknown_key_ids: Collection[str] = ()
-    """The entries of ``spec.revoked`` that matched no key when nodes last responded, if the backend stored them."""
-    archived_key_ids: Collection[str] = ()
-    """Likewise, the entries that were archived."""
-
-    refuses_replaced_identities: bool = False
-    """Whether a network identity that has been replaced is never listed again. The backend must report or renew it."""
-
-    log_prefix: str = ""
-    """The start of each log line, for a backend that runs several worlds."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Refusal:
-    """A node's permanent rejection of a governance document.
-
-    If ``node`` is empty, ``error`` is instead the reason why the document could not be signed.
-    """
-
-    error: AgentWorldError
-    node: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
-class MembershipResult:
-    """The result of one membership reconcile.
-
-    ``directory`` is the latest verified membership directory, or None if no node responds. ``pending`` is the next
-    directory, which is not active yet. ``active`` maps each MembershipKey in use to the ID of the key that it signs
-    with. ``peer_ids`` maps each validator to its valid network identity. ``statements`` are the recent revocations
-    by key ID (see ``select_recent``), and ``revocations`` is the plan for the requested ones.
-    """
-
-    directory: Directory | None = None
-    behind: bool = False
-    """Whether all nodes are missing blocks that are known to exist, so that ``directory`` may be outdated."""
-    pending: Directory | None = None
-    plan: MembershipPlan | None = None
-    active: Mapping[str, str] = field(default_factory=dict)
-    peer_ids: Mapping[str, str] = field(default_factory=dict)
-    statements: Mapping[str, Revocation] = field(default_factory=dict)
-    revocations: RevocationPlan = field(default_factory=RevocationPlan)
-    wrong_keys: tuple[tuple[str, InvalidField], ...] = ()
-    """(MembershipKey name, error) pairs for keys that are lost or cannot be created, or whose revocation failed."""
-    lost: tuple[str, ...] = ()
-    """The names of the MembershipKeys for which the backend has none of the private keys that the nodes trust."""
-    refused_revocations: tuple[tuple[str, Refusal], ...] = ()
-    """(key ID, rejection) pairs for the revocations that a node has permanently rejected."""
-    refused_directory: Refusal | None = None
-    refused_until_ms: int = 0
-    """The time until which no new directory is signed, after the nodes have rejected one."""
-    moved: bool = False
-    """Whether this reconcile made a change that the nodes have to follow, so that another one should run soon."""
-    due_ms: tuple[int, ...] = ()
-    """The times at which a waiting key rotation can continue, or a scheduled one starts."""
-    unsigned: tuple[Draft, ...] = ()
-    """The documents that still need signatures from governance keys that the backend does not have."""
-    elsewhere: tuple[str, ...] = ()
-    """The IDs of the remote members, which another party or backend runs."""
-    history: MembershipHistory = field(default_factory=MembershipHistory)
-    """The key ownership and the last change of members, accumulated over all epochs up to ``directory``."""
-    archived_key_ids: tuple[str, ...] = ()
-    """The entries of ``spec.revoked`` that may be removed: they are in the ledger, and too old to be stored."""
-
-    has_unknown_successor: bool = False
-    """Whether the nodes may hold a next directory other than ``pending``, such as one that key holders submitted."""
-
-    has_quorum: bool = False
-    """Whether a quorum can vote. Without one, a directory can wait in the nodes' memory, where no status shows it."""
-
-    unwanted_changes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """For the file name of each outdated draft in ``unsigned``, the changes that the manifests no longer ask for."""
-
-    approved: tuple[Draft, ...] = ()
-    """The changes of members that this party has signed, and that the other parties can still complete."""
-
-    delivered: frozenset[tuple[str, str]] = frozenset()
-    """The (node name, key ID) pairs of the revocations that nodes have accepted in this reconcile."""
-
-    @property
-    def revoked_count(self) -> int:
-        """The number of all revoked keys."""
-        omitted = self.history.omitted
-        return len(omitted) + len([key_id for key_id in self.statements if key_id not in omitted])
-
-    def is_revoked(self, key_id: str) -> bool:
-        """Return whether a key has a signed revocation, however old."""
-        return key_id in self.statements or key_id in self.history.omitted or key_id in self.archived_key_ids
-
-    def confirmed_by(self, status: NodeStatus) -> frozenset[str]:
-        """Return the key IDs that a node reports as revoked, and those of ``statements`` that it no longer reports."""
-        omitted, epoch = self.history.omitted, status.directory.epoch
-        return frozenset([*status.revoked, *(item for item in self.statements if omitted.is_known_at(item, epoch))])
-
-    @property
-    def in_force(self) -> Directory | None:
-        """The membership directory that decisions can be based on, or None if it is unknown or may be outdated."""
-        return None if self.behind else self.directory
-
-    @property
-    def refused_change(self) -> RefusedChange | None:
-        """The reason why a requested change of members cannot be made, or None if nothing was refused."""
-        if self.plan is not None and isinstance(self.plan.members, RefusedChange):
-            return self.plan.members
-        return None
-
-    def is_member(self, node: NodePlan) -> bool:
-        """Return whether ``directory`` lists the node. The result is False while no node answers."""
-        return self.directory is not None and find_member(self.directory, node.node_id) is not None
-
-    @property
-    def _known_directories(self) -> list[Directory]:
-        """The active directory, and the known ones that can still become active."""
-        candidates = [self.directory, self.pending, *(draft.document for draft in (*self.unsigned, *self.approved))]
-        return [item for item in candidates if isinstance(item, Directory)]
-
-    def needs_node(self, node_id: str, *, is_running: bool) -> bool:
-        """Return whether a validator that the manifests have removed must run, because it is or may become a member.
-
-        Taking back an edit does not take back the directory that it has caused. While the nodes may hold an unknown
-        directory, a validator is neither stopped nor started.
-        """
-        if self.in_force is None or (self.has_unknown_successor and is_running):
-            return True
-        return any(find_member(directory, node_id) is not None for directory in self._known_directories)
-
-    @property
-    def allows_deletions(self) -> bool:
-        """Whether all directories that can become active are known, so that the keys which none lists can go."""
-        return self.in_force is not None and self.has_quorum and not self.has_unknown_successor
-
-    @property
-    def needed_key_ids(self) -> set[str]:
-        """The IDs of the keys that the active directory or a known pending one trusts."""
-        return set().union(*map(trusted_key_ids, self._known_directories))
-
-    def has_never_joined(self, node_id: str) -> bool:
-        """Return whether a validator has never been a member, so that its data has no vote and no block of its own."""
-        return self.allows_deletions and node_id not in self.history.member_ids
-
-    def can_vote(self, node: NodePlan, status: NodeStatus | None) -> bool:
-        """Return whether a node is a member and reports in ``status`` that it is in sync and has a valid key."""
-        if self.directory is None or status is None or not self.is_member(node):
-            return False
-        return status.in_sync and status.voting and is_heard(self.directory, node.node_id, status.peer_id)
-
-    def present_elsewhere(self, statuses: Iterable[NodeStatus]) -> list[str]:
-        """Return the sorted ids of the members that others run and that our nodes' statuses report as in sync."""
-        return [member_id for member_id in in_step(statuses, self.directory) if member_id in self.elsewhere]
 
 
 async def reconcile_membership(
@@ -322,7 +139,9 @@ class _MembershipReconciler:
             signed = self._select_revocations(current, signed, before)
         key_errors = tuple(item for item in before.wrong_keys if item[0] in before.lost)
         if current is not None and acting:
-            key_errors = await self._recover_keys(current, signed.revocations)
+            key_errors = await recover_keys(
+                self._backend, self._topology, current, revoked=signed.revocations, remote_members=self._remote_members
+            )
         result = MembershipResult(
             directory=verified,
             behind=behind,
@@ -542,87 +361,6 @@ class _MembershipReconciler:
             return True
         heights = [status.head.height for status in self._observation.statuses.values()]
         return max(heights, default=0) < self._observation.members_known_at
-
-    async def _recover_keys(self, current: Directory, revoked: Collection[str]) -> tuple[tuple[str, InvalidField], ...]:
-        """Ask the backend to recover lost private keys, and return a (MembershipKey name, error) pair for each failure.
-
-        A local Validator whose ID belongs to a remote member is reported as an error too.
-        """
-        errors = [
-            (node.key, _member_id_taken_error(node.node_id))
-            for node in self._validators
-            if node.node_id in self._remote_members
-        ]
-        for name, trusted in self._find_lost_keys(current, revoked).items():
-            try:
-                await self._backend.recover(self._keys[name], trusted)
-            except InvalidField as error:
-                if is_shared(current) and name in self._topology.governance_keys:
-                    error.remedy = _PARTY_NAME_TAKEN_REMEDY.format(party=self._topology.party)
-                    errors.append((name, self._find_party_key_elsewhere(name, trusted[0]) or error))
-                else:
-                    errors.append((name, error))
-        return tuple(errors)
-
-    def _find_party_key_elsewhere(self, name: str, key: KeyEntry) -> InvalidField | None:
-        """Return an error if the party's governance key is not lost, but belongs to another MembershipKey."""
-        holder = governance_names(self._backend, self._topology)[0].get(key.key_id, name)
-        if holder == name:
-            return None
-        return InvalidField(
-            f"names {name}, but the party's governance key belongs to {holder}, and a party cannot switch",
-            field="spec.governance.keys",
-            remedy=f"revert that edit. To replace the key, increment spec.generation of {holder}",
-        )
-
-    def _find_lost_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
-        """Return the MembershipKeys for which the backend has none of the private keys that the directory trusts.
-
-        Each name maps to the trusted public keys, newest first.
-        """
-        lost = {}
-        for node in [node for node in self._validators if node.node_id not in self._remote_members]:
-            member = find_member(current, node.node_id)
-            trusted = [key for key in member.keys if key.key_id not in revoked] if member is not None else []
-            held = [signer.key_id for signer in self._backend.signers(node.key).values()]
-            if not any(key.key_id in held for key in trusted):
-                lost[node.key] = trusted
-        lost |= self._find_lost_governance_keys(current, revoked)
-        newest_first = {name: sorted(keys, key=lambda key: -key.generation) for name, keys in lost.items()}
-        return {name: keys for name, keys in newest_first.items() if keys}
-
-    def _find_lost_governance_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
-        """Return the names of the governance MembershipKeys that are lost, each with the public keys that it may have
-        had.
-
-        A loss is not reported while enough keys remain to reach the signature threshold, because these can authorize
-        replacements. In a shared world only this party's key is checked.
-
-        The membership directory does not record which MembershipKey a governance key belongs to. A lost key is
-        attributed to the MembershipKey that last signed with it. If there is none, it is a candidate for every
-        MembershipKey without a key.
-        """
-        names, _ = governance_names(self._backend, self._topology)
-        trusted = [key for key in current.governance if key.key_id not in revoked]
-        unknown = [key for key in trusted if key.key_id not in names]
-        if is_shared(current):
-            party_key_id = governance_keys(current).get(self._topology.party)
-            name = self._topology.governance_keys[0]
-            held = [signer.key_id for signer in self._backend.signers(name).values()]
-            return {name: [key for key in trusted if key.key_id == party_key_id and party_key_id not in held]}
-        if len(trusted) - len(unknown) >= current.governance_threshold:
-            return {}
-        names_with_key = {names[key.key_id] for key in trusted if key not in unknown}
-        rings = {name: self._backend.ring(name) for name in self._topology.governance_keys if name in self._keys}
-        unattributed = [key for key in unknown if all(key.key_id != ring.active_key_id for ring in rings.values())]
-        lost = {}
-        for name, ring in rings.items():
-            is_new = not ring.active_key_id and bool(ring.generations)  # created, but it has never signed
-            if name in names_with_key or is_new:
-                continue
-            last_active = [key for key in unknown if key.key_id == ring.active_key_id]
-            lost[name] = last_active or unattributed
-        return lost
 
     def _active_key(self, name: str, current: Directory | None) -> str:
         """Return the ID of the key that a MembershipKey currently signs with, or an empty string if it has none yet."""
@@ -1090,17 +828,6 @@ def _needs_new_signatures(statement: Revocation, current: Directory) -> bool:
     """
     governing = [key.key_id for key in current.governance]
     return statement.key_id not in governing and any(item.key_id not in governing for item in statement.signatures)
-
-
-def _member_id_taken_error(member_id: str) -> InvalidField:
-    """Build the error for a Validator manifest whose ID belongs to a member that another party or backend runs."""
-    remedy = (
-        "give this Validator another ID. If the member was managed by this control plane, and its keys and network"
-        f" identity are lost, remove the member first: agentworld governance prepare remove {member_id}"
-    )
-    return InvalidField(
-        f"member {member_id} is managed by another party or control plane, so no key is created for it", remedy=remedy
-    )
 
 
 async def _await_refusal(node: str, request: Awaitable[Any]) -> Refusal | None:

@@ -14,7 +14,7 @@ from agentworld_client.status import (
     StorageSummary,
     storage_of,
 )
-from agentworld_control.membership import MembershipResult, Observation
+from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.membership.directory import is_quorum

@@ -27,7 +27,8 @@ from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessPlan, Revisions
 from agentworld_control.access_status import access_conditions
 from agentworld_control.conditions import Condition
-from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.membership import reconcile_membership
+from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.restore.key_backup import seal, strip_to_manifest
 from agentworld_control.signature_collector import (

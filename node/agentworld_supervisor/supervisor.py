@@ -31,7 +31,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from agentworld_client.status import CONTINUE_AT
 from agentworld_control import conditions as reasons
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.revocations import FORCE_REVOKE
 from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus

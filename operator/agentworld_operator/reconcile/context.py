@@ -13,7 +13,7 @@ from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.limits.status import LimitsStatus, parse_status
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest

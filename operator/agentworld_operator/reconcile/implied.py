@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_core.manifests.fields import changed_fields
 from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.planning.topology import VALIDATOR_LABEL

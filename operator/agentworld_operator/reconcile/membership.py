@@ -8,7 +8,8 @@ the supervisor for a single machine uses too.
 from __future__ import annotations
 
 from agentworld_client.status import height_to_have
-from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.membership import reconcile_membership
+from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.party import build_card
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of

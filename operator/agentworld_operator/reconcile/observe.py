@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from agentworld_client.status import SyncKind, height_to_have
 from agentworld_control import conditions as reasons
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.plan.canary import canary_name
 from agentworld_operator.plan.kube_nodes import KubeNode, advise_on_dead_node, kube_node_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_control import observed
-from agentworld_control.membership import MembershipResult
+from agentworld_control.membership_result import MembershipResult
 from agentworld_operator.reconcile import key_backup, membership, results, world
 from tests.simulation.command import Simulator
 from tests.simulation.control.edits import EDITS

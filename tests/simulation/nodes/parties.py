@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 from agentworld_client import keys as key_files
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import unix_ms
-from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.membership import reconcile_membership
+from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.party import build_card
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import encode

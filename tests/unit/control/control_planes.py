@@ -13,7 +13,8 @@ from typing import Any
 
 from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
 from agentworld_control.backend import SignedDocuments
-from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.membership import reconcile_membership
+from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.signature_collector import create_genesis
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey

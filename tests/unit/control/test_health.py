@@ -18,7 +18,7 @@ from agentworld_control.conditions import Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_control.health_checks import STALLED_MS
-from agentworld_control.membership import MembershipResult, Refusal
+from agentworld_control.membership_result import MembershipResult, Refusal
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import InvalidField, StateMismatch
