@@ -562,11 +562,13 @@ class _MembershipReconciler:
         max_unconfirmed = max((len(reported.keys() - report.revoked) for report in self._reports.values()), default=0)
         has_signed = len(statements) > len(result.statements)
         has_more_to_send = max_unconfirmed > MAX_REVOCATIONS_PER_RECONCILE and not refusals
+        # A node that is catching up may not know the signers yet, and then accepts the revocation later.
+        lasting = tuple(item for item in refusals if self._reports[item[1].node].epoch >= current.epoch)
         return replace(
             result,
             statements=statements,
             wrong_keys=tuple(key_errors),
-            refused_revocations=refusals,
+            refused_revocations=lasting,
             delivered=frozenset(self._delivered),
             moved=has_signed or has_more_to_send,
             unsigned=tuple(drafts),

@@ -175,6 +175,8 @@ class InMemory(ControlPlane):
         self.declared: Any = None
         self.identities: dict[str, str] = {}
         """The network identities that have replaced the first ones, by node."""
+        self.at_genesis: set[str] = set()
+        """The nodes that report the first directory, as a new gateway does."""
 
     def edit(self, *manifests: dict[str, Any]) -> None:
         self.declared = declared(*manifests, current=self.declared)
@@ -214,7 +216,7 @@ class InMemory(ControlPlane):
             node_id=node,
             peer_id=self._identity(node),
             sync_state=LAGGING if node in self.behind else IN_SYNC,
-            directory=Epoch(epoch=current.epoch),
+            directory=Epoch(epoch=1 if node in self.at_genesis else current.epoch),
             pending=None if announced is None else Epoch(epoch=announced.epoch),
             revoked=tuple(sorted(self.revoked(node))),
             voting=bool(usable),

@@ -36,7 +36,7 @@ from agentworld_supervisor import reconciler
 from tests.effort import few_of
 from tests.unit.control.control_planes import ControlPlane, InMemory, Killed, OnKubernetes, OnOneMachine
 from tests.unit.core.membership.worlds import signer
-from tests.unit.supervisor.fakes import governance, key, world
+from tests.unit.supervisor.fakes import FakeClient, governance, key, world
 
 HOUR_MS = 3_600_000
 HOURLY: dict[str, Any] = {"rotation": {"overlap": "1h"}}
@@ -207,6 +207,29 @@ async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(ho
 
 
 # Revocation
+
+
+async def test_only_a_node_with_the_active_directory_can_reject_a_revocation(
+    home: InMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish = FakeClient.publish_revocation
+
+    async def reject(client: FakeClient, statement: Revocation, *, force: bool) -> Any:
+        if client._node_id == "aurora-3":
+            raise InvalidField("is not a governance key", field="signatures[0].key_id")
+        return await publish(client, statement, force=force)
+
+    await home.begin(world(7), governance())
+    home.edit(governance(generation=2))
+    await home.settle()
+    monkeypatch.setattr(FakeClient, "publish_revocation", reject)
+    home.at_genesis.add("aurora-3")
+    home.edit(key(revoked=revoked(home.seen.active["aurora-0"])))
+    await home.once()
+    assert (len(home.revoked("aurora-1")), home.seen.refused_revocations) == (1, ())
+    home.at_genesis.clear()
+    await home.once()
+    assert [refusal.node for _, refusal in home.seen.refused_revocations] == ["aurora-3"]
 
 
 @on_all_backends
