@@ -50,6 +50,7 @@ UNSUPPORTED = {
 """The reason for each field that the test cluster cannot serve, by the end of its path."""
 
 _DRAFTS = f"{NAME}-unsigned"
+_HOLDERS_COMMAND = re.compile(r"set to the world's gateway: (.*?--key KEY\.pem(?: && .*?--key KEY\.pem)*)")
 _REFUSAL = re.compile(r"is invalid|\(Invalid\)|\(NotFound\)")
 
 
@@ -131,28 +132,32 @@ class RealCluster(ControlPlane):
         self._is_accepted("patch", "configmap", _DRAFTS, "--type=merge", "-p", json.dumps(patch))
 
     def approve_proposals(self, signers: Collection[Ed25519Signer]) -> None:
-        """Let a key holder whose signature is missing run the commands that each status names."""
+        """Let a key holder whose signature is missing paste the command line of each status into a shell."""
         keys = [key for key in self.resources("MembershipKey").values() if key["spec"].get("purpose") == "Governance"]
         governing = [(key.get("status") or {}).get("activeKeyId") for key in keys]
         holders = [signer for signer in signers if signer.key_id in governing]
         requests = {}
         for _, text in complaints(self):
-            commands = re.findall(r"agentworld (proposal .*?) --key KEY\.pem", text)
-            if commands and (asked := [item for item in signers if item.key_id in text] or holders):
-                requests[tuple(commands)] = asked[0]
-        for commands, holder in requests.items():
-            key_file = self._folder / f"{holder.key_id}.pem"
+            if asked := [item for item in signers if item.key_id in text] or holders:
+                requests |= dict.fromkeys(_HOLDERS_COMMAND.findall(text), asked[0])
+        # The words before "kubectl" set the path and the kubeconfig.
+        shell = [*self.namespace.cluster.kubectl_command[:-1], "sh", "-c"]
+        environment = {"AGENTWORLD_GATEWAY": self.url, "HOME": str(self._folder)}
+        for command, holder in requests.items():
+            key_file = self._folder / "KEY.pem"
             key_file.write_bytes(holder.pem())
             key_file.chmod(0o600)
-            for command in commands:
-                words = [Path(sys.executable).with_name("agentworld"), *shlex.split(command), "--key", key_file]
-                environment = {"AGENTWORLD_GATEWAY": self.url, "HOME": str(self._folder)}
-                done = subprocess.run(
-                    words, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
-                )
-                if done.returncode != 0:  # the status was outdated, and names the next command later
-                    print(f"    agentworld {command}: {done.stderr.strip()}")
-                    break
+            done = subprocess.run(
+                [*shell, f"PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH; {command}"],
+                cwd=self._folder,
+                env=environment,
+                capture_output=True,
+                text=True,
+                timeout=TIMEOUT_SECONDS,
+                check=False,
+            )
+            if done.returncode != 0:  # the status was outdated, and names the next command later
+                print(f"    {command}: {done.stderr.strip()}")
 
     def supports(self, setting: Spec) -> bool:
         return not any(path.endswith(tuple(UNSUPPORTED)) for path in paths_of(setting))

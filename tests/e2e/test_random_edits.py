@@ -183,3 +183,16 @@ def test_patches_of_generated_resources_survive_deletion_and_adoption(namespace:
     key = namespace.get("awk", f"{NAME}-3")
     assert (key["spec"]["generation"], key["spec"].get("rotation", {}).get("interval")) == (181, None)
     run.check(acknowledged)
+
+
+def test_the_commands_for_offline_key_holders_work_as_pasted(namespace: Namespace, tmp_path: Path) -> None:
+    run = Run(namespace, tmp_path, 0)
+    run.start(1)
+    asyncio.run(run_step(run.user, ("go-offline", 0)))
+    asyncio.run(run.converge())
+    run.user.commit({("AgentKey", "bob"): {"world": NAME, "agentId": "bob", "banned": True}})
+    run.user.edit(WORLD, {"governance": {"fuelLimit": 50_000_000}})
+    asyncio.run(run.converge())
+    assert "the key holders approve the proposals" in run.user.notes
+    for key, condition in ((("AgentKey", "bob"), "Ready"), (WORLD, "LimitsApplied")):
+        assert run.plane.condition(key, condition)["status"] == "True"
