@@ -25,6 +25,8 @@ from multiprocessing.pool import ExceptionWithTraceback  # type: ignore[attr-def
 from multiprocessing.reduction import ForkingPickler
 from typing import Any, TypeVar
 
+from agentworld_client.util.machine import usable_cores
+
 MAX_ATTEMPTS = 3
 _EXIT_SECONDS = 10.0
 _INTERRUPT_SECONDS = 1.0
@@ -112,7 +114,7 @@ class WorkerPool(Executor):
     def __init__(self, size: int | None):
         if size is not None and size < 1:
             raise ValueError(f"number_processes is {size}; pass 1 or more, such as os.cpu_count()")
-        self._threads = ThreadPoolExecutor(size or os.cpu_count(), thread_name_prefix="sweep")
+        self._threads = ThreadPoolExecutor(size or usable_cores(), thread_name_prefix="sweep")
         self._lock = threading.Lock()
         self._workers: dict[int, _Worker] = {}
         """The worker of each thread, by the thread's id."""

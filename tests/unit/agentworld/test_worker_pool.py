@@ -81,3 +81,10 @@ def test_a_worker_in_native_code_ends_with_its_parent(name):
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(parent.pid, signal.SIGKILL)
     assert parent.returncode == -signal.Signals[name]
+
+
+def test_a_pool_without_a_size_stays_within_the_usable_cores(monkeypatch):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _pid: {0}, raising=False)
+    with WorkerPool(None) as pool:
+        futures = [pool.submit(os.getpid) for _ in range(4)]
+        assert len({future.result() for future in futures}) == 1
