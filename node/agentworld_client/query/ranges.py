@@ -96,15 +96,18 @@ class RangeFinder:
         if isinstance(start, Moment) and first == 0 and split_modules((await self._source.genesis()).modules)[1]:
             beginning = await self._describe_beginning()
             self._tell(Note(f"the range starts before {beginning}; a fork lacks the events of its origin"))
-        if not is_live and (note := await self._judge_range(start, to, heights, is_closed=is_closed)):
+        if is_live:
+            return heights
+        note = await self._explain_empty_range(start, to, heights)
+        if note is None and not is_closed:
+            note = await self._explain_open_end(to)
+        if note is not None:
             self._has_explained_range = note.is_warning
             self._tell(note)
         return heights
 
-    async def _judge_range(
-        self, start: Bound | None, to: Bound | None, heights: range, *, is_closed: bool
-    ) -> Note | None:
-        """Return a note if the source covers only a part of a range, or none of it."""
+    async def _explain_empty_range(self, start: Bound | None, to: Bound | None, heights: range) -> Note | None:
+        """Return a note if a range lies outside the source, or ends before it starts."""
         latest = self.latest_height
         if isinstance(to, Moment) and heights.stop == 0:
             return Note(f"the range ends before {await self._describe_beginning()}")
@@ -115,8 +118,10 @@ class RangeFinder:
             return Note(f"{await self._describe_end(start)}, which is before the range")
         if not heights and not is_polling and (heights.start > heights.stop or type(start) is not type(to)):
             return Note("the range is empty, because it ends before it starts")
-        if is_closed:
-            return None
+        return None
+
+    async def _explain_open_end(self, to: Bound | None) -> Note | None:
+        """Return a note for a range that reaches beyond the source's latest block, if the user may not expect that."""
         if to is None:
             return Note(await self._describe_end(to), is_warning=False) if self._is_copy else None
         if self._is_copy:
