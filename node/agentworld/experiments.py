@@ -37,7 +37,7 @@ def batch_run(
     parameters: Mapping[str, Any],
     *,
     iterations: int = 1,
-    number_processes: int = 1,
+    number_processes: int | None = 1,
     executor: Executor | None = None,
     progress: bool = False,
     results: Path | str | None = None,
@@ -56,10 +56,10 @@ def batch_run(
       wrap it, as in ``[(20, 30)]``.
     - ``iterations``: each combination runs with the seeds 0 to ``iterations - 1``. A parameter named ``seed`` replaces
       these seeds, so each iteration then repeats the same run.
-    - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
-      in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
-      If a worker dies, a new one repeats its run. A run that loses three workers fails with BrokenProcessPool. The
-      workers end with this process.
+    - ``number_processes``: the number of worker processes, or None for one on each usable core. Each worker imports the
+      model, so define it in a file and not in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``.
+      Otherwise BrokenProcessPool is raised. If a worker dies, a new one repeats its run. A run that loses three workers
+      fails with BrokenProcessPool. The workers end with this process.
     - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
       are the same. Its workers get the rule files from this process. Threads help only if the model waits for a remote
       service. Several threads can fork the same world, but only one may act in each world.

@@ -113,7 +113,7 @@ class WorkerPool(Executor):
 
     def __init__(self, size: int | None):
         if size is not None and size < 1:
-            raise ValueError(f"number_processes is {size}; pass 1 or more, such as os.cpu_count()")
+            raise ValueError(f"number_processes is {size}; pass 1 or more, or None to use every core")
         self._threads = ThreadPoolExecutor(size or usable_cores(), thread_name_prefix="sweep")
         self._lock = threading.Lock()
         self._workers: dict[int, _Worker] = {}
