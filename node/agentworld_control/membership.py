@@ -72,6 +72,7 @@ from agentworld_core.planning.revocations import (
     FORCE_REVOKE,
     MAX_REVOCATIONS_PER_RECONCILE,
     RevocationPlan,
+    members_with_valid_key,
     plan_revocations,
 )
 from agentworld_core.signing import signed_bytes, valid_signatures
@@ -150,11 +151,10 @@ class _MembershipReconciler:
             wrong_keys=key_errors,
             lost=tuple(name for name, _ in key_errors),
             active={name: self._active_key(name, current) for name in self._keys},
+            peer_ids=dict(self._observation.peer_ids),
             statements=signed.revocations,
             archived_key_ids=archived_ids,
         )
-        has_quorum = current is not None and is_quorum(current, self._voters(result))
-        result = replace(result, has_quorum=has_quorum, peer_ids=self._peer_ids(current, has_quorum=has_quorum))
         if current is not None:
             return await self._reconcile_with_directory(current, result, before, signed, acting=acting)
         result = replace(result, revocations=RevocationPlan(unknown=self._still_unknown(before)))
@@ -211,6 +211,7 @@ class _MembershipReconciler:
             result = replace(result, unsigned=before.unsigned)
 
         # Step 3: plan.
+        result = self._with_quorum(current, result, before)
         result = self._with_pending_directory(current, result, signed, collector, complete=complete)
         inputs = self._plan_inputs(current, result)
         plan = plan_membership(inputs)
@@ -234,7 +235,7 @@ class _MembershipReconciler:
     def _with_revocation_plan(
         self, current: Directory, result: MembershipResult, before: MembershipResult, signed: SignedDocuments
     ) -> MembershipResult:
-        """Add the plan for the requested revocations, and a rejection that still applies."""
+        """Add the plan for the requested revocations."""
         used_ids = [item for item in self._requested_key_ids() if self._history.has_used(self._topology.party, item)]
         # The nodes may activate this directory even if it trusts a key that is revoked by now.
         stored_next = (
@@ -252,7 +253,20 @@ class _MembershipReconciler:
                 pending=stored_next,
                 is_next_unknown=self._has_unknown_successor(current, stored_next, refusal=before.refused_directory),
             ),
-            refused_directory=self._lasting_refusal(current, before, has_quorum=result.has_quorum),
+        )
+
+    def _with_quorum(self, current: Directory, result: MembershipResult, before: MembershipResult) -> MembershipResult:
+        """Add whether a quorum can vote, and the network identities and the earlier rejection that depend on it."""
+        statuses = self._observation.statuses
+        local = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
+        # The statuses do not show a revocation that this reconcile has just sent.
+        voters = {*local, *self._remote_reports(current)} & set(members_with_valid_key(current, result.statements))
+        has_quorum = is_quorum(current, voters)
+        return replace(
+            result,
+            has_quorum=has_quorum,
+            peer_ids=self._peer_ids(current, has_quorum=has_quorum),
+            refused_directory=self._lasting_refusal(current, before, has_quorum=has_quorum),
             refused_until_ms=before.refused_until_ms,
         )
 
@@ -377,7 +391,7 @@ class _MembershipReconciler:
         trusted = [entry.key_id for entry in directory.governance] if directory else []
         return next((item.key_id for item in reversed(ring.generations) if item.key_id in trusted), "")
 
-    def _peer_ids(self, current: Directory | None, *, has_quorum: bool) -> dict[str, str]:
+    def _peer_ids(self, current: Directory, *, has_quorum: bool) -> dict[str, str]:
         """Return the network identity (peer ID) to list in the directory for each validator, by name.
 
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
@@ -387,7 +401,7 @@ class _MembershipReconciler:
         """
         peer_ids = dict(self._observation.peer_ids)
         for node in self._validators:
-            member = find_member(current, node.node_id) if current is not None else None
+            member = find_member(current, node.node_id)
             report, stored = self._reports.get(node.name), peer_ids.get(node.name, "")
             is_running = report is not None and report.peer_id == stored
             is_replaced = stored in self._history.replaced and self._observation.refuses_replaced_identities
@@ -402,16 +416,10 @@ class _MembershipReconciler:
         return [item.key_id for key in self._topology.keys for item in self._backend.ring(key.name).generations]
 
     def _in_sync_ids(self, current: Directory) -> list[str]:
-        """Return the IDs of the validators that are in sync, including those that a pending directory may add."""
+        """Return the IDs of the validators that are in sync. A validator counts even if it is no member yet."""
         reports = {node.node_id: self._reports[node.name] for node in self._validators if node.name in self._reports}
         local = [name for name, report in reports.items() if report.in_sync and is_heard(current, name, report.peer_id)]
         return [*local, *self._remote_reports(current)]
-
-    def _voters(self, result: MembershipResult) -> list[str]:
-        """Return the IDs of the members that can vote. One whose only key is revoked cannot, although it is in sync."""
-        statuses = self._observation.statuses
-        local = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
-        return [*local, *result.present_elsewhere(statuses.values())]
 
     def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
         """Return a synthetic report for each remote member that a local node sees as in sync, by member ID.
@@ -562,7 +570,7 @@ class _MembershipReconciler:
         max_unconfirmed = max((len(reported.keys() - report.revoked) for report in self._reports.values()), default=0)
         has_signed = len(statements) > len(result.statements)
         has_more_to_send = max_unconfirmed > MAX_REVOCATIONS_PER_RECONCILE and not refusals
-        # A node that is catching up may not know the signers yet, and then accepts the revocation later.
+        # A node that is catching up may not know the signers yet. Its rejection would raise a false KeyRefused.
         lasting = tuple(item for item in refusals if self._reports[item[1].node].epoch >= current.epoch)
         return replace(
             result,

@@ -1,4 +1,4 @@
-"""The input and the result of one membership reconcile, and what a backend may conclude from that result."""
+"""The input and the result of one membership reconcile."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ class RangeFinder:
         return None
 
     async def _explain_open_end(self, to: Bound | None) -> Note | None:
-        """Return a note for a range that reaches beyond the source's latest block, if the user may not expect that."""
+        """Return a note if the source may end before the range does. A gateway needs none for a range up to now."""
         if to is None:
             return Note(await self._describe_end(to), is_warning=False) if self._is_copy else None
         if self._is_copy:

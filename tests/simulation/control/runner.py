@@ -157,9 +157,9 @@ def shrink(seed: int, bug: Bug | None = None) -> tuple[list[Step], Outcome]:
     steps, best = steps_of(seed), simulate(seed, bug)
     if not best.violation:
         return steps, best
-    halves = [(len(steps) >> shift,) * 2 for shift in range(1, len(steps).bit_length())]
-    # An edit and its undoing can only go together, so the last passes try pairs at every position.
-    for size, stride in [*halves, (2, 1), (1, 1)]:
+    sizes = [len(steps) >> shift for shift in range(1, len(steps).bit_length())]
+    # An edit and its undoing can only be removed together, so the last passes try pairs at every position.
+    for size, stride in [*((size, size) for size in sizes), (2, 1), (1, 1)]:
         start = 0
         while start < len(steps):
             fewer = steps[:start] + steps[start + size :]

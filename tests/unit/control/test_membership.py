@@ -192,6 +192,15 @@ async def test_new_identity_is_not_proposed_while_the_quorum_needs_a_revoked_val
     assert home.directories[-1].members[1].peer_id == "another"
 
 
+async def test_new_identity_is_not_proposed_together_with_a_forced_revocation(home: InMemory) -> None:
+    await home.begin(world(4))
+    home.edit(key(revoked=revoked(home.seen.active["aurora-0"]), annotations={FORCE_REVOKE: "true"}))
+    home.identities["aurora-1"] = "another"
+    await home.once()
+    assert (len(home.revoked("aurora-2")), home.seen.has_quorum) == (1, False)
+    assert "another" not in [item.members[1].peer_id for item in home.chain.offered]
+
+
 async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(home: ControlPlane) -> None:
     await home.begin(world(4), governance())
     home.edit(governance("root"), world(4, governance={"keys": [GOVERNANCE, "root"], "threshold": 2}, **CRASH))
