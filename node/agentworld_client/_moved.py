@@ -181,10 +181,12 @@ ALIASES = {
     "agentworld_client.membership_driver": "agentworld_control.membership",
     "agentworld_client.membership_driver:Collector": "agentworld_control.signature_collector:SignatureCollector",
     "agentworld_client.membership_driver:Ed25519Signer": "agentworld_core.signing:Ed25519Signer",
+    "agentworld_client.membership_driver:Genesis": "agentworld_core.messages:Genesis",
     "agentworld_client.membership_driver:GenesisModule": "agentworld_core.messages:GenesisModule",
     "agentworld_client.membership_driver:Home": "agentworld_control.backend:Backend",
     "agentworld_client.membership_driver:KeyEntry": "agentworld_core.messages:KeyEntry",
     "agentworld_client.membership_driver:MembershipPass": "agentworld_control.membership_result:MembershipResult",
+    "agentworld_client.membership_driver:NodeStatus": "agentworld_client.status:NodeStatus",
     "agentworld_client.membership_driver:PartyCollector": (
         "agentworld_control.signature_collector:PartySignatureCollector"
     ),
@@ -193,6 +195,7 @@ ALIASES = {
     "agentworld_client.membership_driver:add_signature": "agentworld_core.signing:add_signature",
     "agentworld_client.membership_driver:draft_of_genesis": "agentworld_control.signature_collector:draft_of_genesis",
     "agentworld_client.membership_driver:drive_membership": "agentworld_control.membership:reconcile_membership",
+    "agentworld_client.membership_driver:governance_names": "agentworld_control.signature_collector:governance_names",
     "agentworld_client.membership_driver:make_genesis": "agentworld_control.signature_collector:create_genesis",
     "agentworld_client.membership_driver:needs_new_key": "agentworld_control.backend:key_reuse_error",
     "agentworld_client.membership_driver:sign_for_governance": (
