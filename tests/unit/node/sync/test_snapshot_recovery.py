@@ -10,7 +10,6 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.access import AccessPolicy
 from agentworld_node.access_file import AccessFile
-from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Network
 from agentworld_node.snapshots.recovery import recover_snapshot
 from agentworld_node.storage.errors import HistoryMissing
@@ -33,7 +32,8 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
     await alone.height(13)
     ledger = late.node.ledger
     assert ledger.first_height > 1
-    blobs = {name for block in ledger.snapshot_blocks() for name in snapshot_blobs(block, ledger._world)}
+    # The gateway fetches older blocks in the background, but not their snapshots.
+    blobs = {name for height in ledger._world.snapshots() for name in ledger.snapshot_blobs(ledger.block(height))}
     await late.stop()
     for number, name in enumerate(sorted(blobs)):
         (flip_blob if number % 2 else lose_blob)(Path(alone.material.config("g0").data_folder), name)
