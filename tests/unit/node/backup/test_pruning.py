@@ -143,6 +143,7 @@ class PruningWorld:
         assert (await get(running.url, f"/v1/blobs/{'ab' * 32}"))[0] == 404
 
     async def assert_serves_history(self, running: RunningNode) -> None:
+        await eventually(lambda: running.height >= self.bundles[-1].block.height, what="the node has the newest block")
         async with running.client() as client:
             for bundle in self.bundles:
                 assert (await client.block(bundle.block.height)).block == bundle.block
