@@ -14,7 +14,7 @@ spec:
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: audit
-          image: localhost/agent-world/node:0.6.0
+          image: localhost/agent-world/node:0.7.0
           command:
             - sh
             - -c
