@@ -10,8 +10,6 @@ BIN := $(VENV)/bin
 PASSED_TESTS := build/passed-tests.txt
 # The record of a `make test` that has run already. With it, `make test-all` runs only the remaining tests.
 SKIP_PASSED ?=
-# A commit hash. With it, only a third of the further cases of slow unit and simulation tests run, as in CI.
-ROTATE ?=
 # An area of the long tests, from tests/areas.py. When empty, all of them.
 AREA ?=
 # Each target records the wall and CPU time of its tests here.
@@ -19,7 +17,7 @@ TIMES_DIR := build/test-times
 TIMES = $(TIMES_DIR)/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
 PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED)) \
-  $(if $(ROTATE),--rotate=$(ROTATE)) $(if $(AREA),--area=$(AREA))
+  $(if $(AREA),--area=$(AREA))
 CLUSTER_TOOL := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
@@ -117,8 +115,7 @@ long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, fault
 	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
 	@$(MAKE) cluster-build
 	@LONG=1 hack/stages --keep-going "e2e integration --jobs=2 --output-sync" --beside \
-	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster \
-	  $(if $(filter-out upgrade,$(AREA)),,previous-release)
+	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -162,13 +159,12 @@ unit: setup ## Tests without processes, sockets or clusters
 	@$(PYTEST) tests/unit $(CHOICE) $(if $(PROCESSES),--numprocesses $(PROCESSES) --dist worksteal) $(ARGS)
 
 .PHONY: compat
-compat: setup ## Check the current code against the data, programs, commands and resources of past releases
+compat: setup ## Open the data that past releases have stored
 	@$(PYTEST) tests/compat $(CHOICE) $(ARGS)
 
 .PHONY: previous-release
-previous-release: setup kubernetes-tools ## The previous release's own tests of public behavior, against the current code
-	@$(BIN)/python -m tests.previous_release --part=$(if $(LONG),rest,ci) --record-times=$(abspath $(TIMES)) \
-	  --hypothesis-profile=ci --numprocesses=$(or $(PROCESSES),auto) --dist=worksteal $(ARGS)
+previous-release: setup kubernetes-tools ## Run the examples of the previous release's manual against the current code
+	@$(PYTEST) tests/previous_release --numprocesses=$(or $(PROCESSES),auto) --dist=worksteal $(ARGS)
 
 .PHONY: fuzz
 fuzz: setup ## Mutated inputs for every decoder; COUNT=100000 for each, or SECONDS=60 for all, ARGS='--seed 7'

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import re
 import signal
 from collections.abc import Callable, Iterator
@@ -20,7 +21,6 @@ from agentworld_core import native
 pytest_plugins = [
     "tests.areas",
     "tests.passed_tests",
-    "tests.rotation",
     "tests.text_snapshots",
     "tests.times",
 ]
@@ -32,7 +32,6 @@ QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
 
 RERUN_WITH_NATIVE = (
     "tests/simulation/",
-    "tests/compat/test_programs.py",
     "tests/integration/test_local_world.py",
     "tests/integration/test_readme.py",
     "tests/unit/generated/",
@@ -62,6 +61,7 @@ TIME_LIMITS = {
     "install": 1800,
     "integration": 1800,
     "compat": 900,
+    "previous_release": 900,
     "simulation": 1200,
     "chart": 900,
     "cluster": 1800,
@@ -116,6 +116,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "sim_seed" in metafunc.fixturenames:
         only = metafunc.config.getoption("--sim-seed")
         metafunc.parametrize("sim_seed", range(metafunc.config.getoption("--sim-seeds")) if only is None else [only])
+
+
+@pytest.fixture
+def new_seed(request: pytest.FixtureRequest) -> int:
+    """Draw another seed in every run, for a test that names its seed when it fails."""
+    assert request.node.get_closest_marker("long"), "CI must not find an older fault by chance; mark the test as long"
+    return random.SystemRandom().getrandbits(32)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -42,15 +42,23 @@ REACHED = (
 )
 
 
-def test_consensus_is_safe_under_faults_and_recovers_afterwards(sim_seed: int) -> None:
-    first = sim_seed * WORLDS_PER_SEED
-    for seed in range(first, first + WORLDS_PER_SEED):
+def check_seeds(first: int, count: int) -> None:
+    for seed in range(first, first + count):
         run = run_seed(seed)
         if run.violation is not None:
             trace = "\n".join(run.world.kernel.history.lines())
             pytest.fail(
                 f"seed {seed}: {run.violation}\n{trace}\nagain: {SIMULATOR.repeat_command(seed)}", pytrace=False
             )
+
+
+def test_consensus_is_safe_under_faults_and_recovers_afterwards(sim_seed: int) -> None:
+    check_seeds(sim_seed * WORLDS_PER_SEED, WORLDS_PER_SEED)
+
+
+@pytest.mark.long
+def test_new_worlds_violate_no_oracle(new_seed: int) -> None:
+    check_seeds(new_seed, 200)
 
 
 @pytest.mark.slow

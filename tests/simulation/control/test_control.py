@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-import time
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -18,7 +16,7 @@ from tests.simulation.control.fields import EXCLUDED
 from tests.simulation.control.runner import Bug, shrink, simulate
 from tests.simulation.hash_seeds import outputs_by_hash_seed
 
-SEARCH_SECONDS = 120
+SEQUENCES = 30
 REACHED = (
     "agent key ready",
     "backup complete",
@@ -60,11 +58,14 @@ def test_every_field_is_drawn_or_excluded_with_a_reason() -> None:
 
 
 @pytest.mark.slow
-def test_new_sequences_of_edits_violate_no_oracle(request: pytest.FixtureRequest) -> None:
-    """CI passes its commit, so each commit searches seeds of its own, and the same commit repeats its seeds."""
-    first = int((request.config.getoption("--rotate") or "0")[:8], 16)
-    deadline = time.monotonic() + SEARCH_SECONDS
-    for seed in itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.count(first)):
+@pytest.mark.parametrize("seed", range(SEQUENCES))
+def test_sequences_of_edits_violate_no_oracle(seed: int) -> None:
+    check_seed(seed)
+
+
+@pytest.mark.long
+def test_new_sequences_of_edits_violate_no_oracle(new_seed: int) -> None:
+    for seed in range(new_seed, new_seed + SEQUENCES):
         check_seed(seed)
 
 

@@ -47,11 +47,21 @@ REACHED = (
 )
 
 
+def check_seed(seed: int) -> None:
+    run = run_seed(seed)
+    if run.violation is not None:
+        pytest.fail("\n".join([str(run.violation), *run.lines, SIMULATOR.repeat_command(seed)]), pytrace=False)
+
+
 @pytest.mark.quick
 def test_nodes_are_safe_under_faults_and_recover_afterwards(sim_seed: int) -> None:
-    run = run_seed(sim_seed)
-    if run.violation is not None:
-        pytest.fail("\n".join([str(run.violation), *run.lines, SIMULATOR.repeat_command(sim_seed)]), pytrace=False)
+    check_seed(sim_seed)
+
+
+@pytest.mark.long
+def test_new_worlds_of_nodes_violate_no_oracle(new_seed: int) -> None:
+    for seed in range(new_seed, new_seed + 12):
+        check_seed(seed)
 
 
 @pytest.mark.long

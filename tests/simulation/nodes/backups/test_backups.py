@@ -12,7 +12,7 @@ from tests.simulation.nodes.backups.bugs import BUGS, SIMULATOR
 from tests.simulation.nodes.backups.runner import Bug, simulate
 from tests.simulation.nodes.backups.steps import STEPS
 
-NEW_SEEDS = 12
+LIVES = 12
 REACHED = (
     "advice about the space",
     "backfill in the bucket",
@@ -36,10 +36,15 @@ def check_seed(seed: int) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("offset", range(NEW_SEEDS))
-def test_new_lives_violate_no_oracle(request: pytest.FixtureRequest, offset: int) -> None:
-    """CI passes its commit, so each commit runs seeds of its own, and the same commit repeats its seeds."""
-    check_seed(int((request.config.getoption("--rotate") or "0")[:8], 16) + offset)
+@pytest.mark.parametrize("seed", range(LIVES))
+def test_lives_violate_no_oracle(seed: int) -> None:
+    check_seed(seed)
+
+
+@pytest.mark.long
+def test_new_lives_violate_no_oracle(new_seed: int) -> None:
+    for seed in range(new_seed, new_seed + LIVES):
+        check_seed(seed)
 
 
 @pytest.mark.slow
