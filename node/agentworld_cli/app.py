@@ -31,7 +31,7 @@ from agentworld_cli.error_handler import guarded
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.local_worlds import explain_unreachable, print_note
 from agentworld_cli.options import OutputOption
-from agentworld_cli.registry import ALIASES, GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
+from agentworld_cli.registry import GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_cli.release import checked_version, print_version
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from agentworld_client.projects import DATA_VARIABLE, selected_world_dir
@@ -59,10 +59,7 @@ class UnreadableOption(InvalidField):
 
 
 class Command(TyperCommand):
-    """A command whose help shows placeholders instead of Python types, and only the first long name of each option.
-
-    The other long names are from earlier releases, and are still accepted.
-    """
+    """A command whose help shows placeholders instead of Python types."""
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command. If it has --gateway or --data, first decide which world it reaches, and how."""
@@ -91,13 +88,11 @@ class Command(TyperCommand):
         ]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Write the help sections for arguments and options, omitting the legacy names of options."""
+        """Write the help sections for arguments and options."""
         rows: dict[str, list[tuple[str, str]]] = {"argument": [], "option": []}
         for param in self.get_params(ctx):
             if (row := param.get_help_record(ctx)) is not None:
                 name, text = row
-                for legacy_name in [flag for flag in param.opts if flag.startswith("--")][1:]:
-                    name = name.replace(f", {legacy_name}", "", 1)
                 is_option = param.param_type_name == "option"
                 rows[param.param_type_name].append((name if is_option else str(param.metavar), text))
         for kind, section_rows in rows.items():
@@ -132,7 +127,7 @@ class Group(TyperGroup):
         """Write the help section that lists the subcommands."""
         listed = [(name, self.commands[name]) for name in self.list_commands(ctx)]
         with formatter.section("Commands"):
-            formatter.write_dl([(name, item.get_short_help_str(1000)) for name, item in listed if not item.hidden])
+            formatter.write_dl([(name, item.get_short_help_str(1000)) for name, item in listed])
 
 
 class LazyGroup(Group):
@@ -185,12 +180,8 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
     """Create a group of subcommands named ``name`` inside the group ``within``."""
-    # The group's own name is its full path, by which ``command`` finds aliases. ``add_typer`` overrides it for users.
-    path = f"{within.info.name} {name}"
-    group = typer.Typer(name=path, cls=Group, help=summary + _alias_note(path), no_args_is_help=True)
-    if alias := ALIASES.get(path):
-        within.add_typer(group, name=alias, hidden=True)
-    within.add_typer(group, name=name)
+    group = typer.Typer(name=name, cls=Group, help=summary, no_args_is_help=True)
+    within.add_typer(group)
     return group
 
 
@@ -219,8 +210,7 @@ def command(
     the exit code. A function that prints while it runs declares an ``output`` parameter itself, and may return None. An
     AgentWorldError is printed as one line or as JSON, and mapped to an exit code.
 
-    The function's docstring is the help text, and may end with an ``Examples:`` section of shell commands. Aliases of
-    the command and its options are taken from ``registry.ALIASES``.
+    The function's docstring is the help text, and may end with an ``Examples:`` section of shell commands.
 
     ``skips_gateway`` tells from the parsed options whether the command works without its gateway. The project's world
     then need not run.
@@ -258,11 +248,8 @@ def command(
                 answer.show()
             raise typer.Exit(answer.exit_code)
 
-        command_name = name or function.__name__.replace("_", "-")
-        path = f"{group.info.name} {command_name}"
         for parameter in signature.parameters.values():
             _set_default_metavar(parameter)
-            _add_option_alias(path, parameter)
         # Make all parameters keyword-only. typer passes keywords anyway, and a required parameter may then follow an
         # optional one.
         keyword = inspect.Parameter.KEYWORD_ONLY
@@ -274,31 +261,16 @@ def command(
         run.__annotations__ = {key: item.annotation for key, item in parameters.items()}
         del run.__wrapped__
         description, _, examples = (inspect.getdoc(function) or "").partition("\n\nExamples:\n")
-        description, examples = description + _alias_note(path), textwrap.dedent(examples)
-        add = functools.partial(
-            group.command, cls=Command, help=description, epilog=examples, context_settings={"obj": skips_gateway}
-        )
-        if alias := ALIASES.get(path):
-            add(alias, hidden=True)(run)
-        add(command_name)(run)
+        group.command(
+            name or function.__name__.replace("_", "-"),
+            cls=Command,
+            help=description,
+            epilog=textwrap.dedent(examples),
+            context_settings={"obj": skips_gateway},
+        )(run)
         return function
 
     return register
-
-
-def _alias_note(path: str) -> str:
-    """Return the help paragraph that names the alias of a command, or an empty string if it has none."""
-    alias = ALIASES.get(path)
-    return f"\n\n`{path}` is also available as `{path.rpartition(' ')[0]} {alias}`." if alias else ""
-
-
-def _add_option_alias(command_path: str, parameter: inspect.Parameter) -> None:
-    """If the registry has an alias for this option, accept it too, and mention it in the option's help."""
-    for option in get_args(parameter.annotation)[1:]:
-        # Inside Annotated, typer stores the first name of an option in ``default``.
-        if alias := ALIASES.get(f"{command_path} {option.default}"):
-            option.param_decls = (*option.param_decls, alias)
-            option.help += f" Also available as {alias}."
 
 
 def _set_default_metavar(parameter: inspect.Parameter) -> None:

@@ -16,8 +16,8 @@ from agentworld_cli.local_worlds import DATA_VARIABLE
 from agentworld_client.projects import DEFAULT_GATEWAY as DEFAULT_GATEWAY  # noqa: PLC0414 - re-exported
 from agentworld_core.ids import check_hash, is_hash
 
-NODE_DATA = ("--node-data", "--data")
-"""The option names for a node's data directory. In other commands, ``--data`` means the directory of a whole world."""
+NODE_DATA = "--node-data"
+"""The option for a node's data directory. In other commands, ``--data`` means the directory of a whole world."""
 
 
 def parse_hash(text: str, *, field: str) -> str:
@@ -122,7 +122,6 @@ GenesisHash = Annotated[
     str | None,
     typer.Option(
         "--genesis-hash",
-        "--genesis",
         metavar="HASH",
         callback=_parse_genesis_hash,
         help="Hash of the trusted genesis. Without it, the source's genesis is trusted.",
@@ -164,7 +163,6 @@ Share = Annotated[
 # Options of the commands that start a local world.
 MANIFEST_FILES = typer.Option(
     "--file",
-    "--filename",
     "-f",
     metavar="FILE",
     help="A manifest file, a directory of manifests, or - for standard input. Can be repeated.",

@@ -1,4 +1,4 @@
-"""The list of ``agentworld`` commands, with the sections and summaries of ``agentworld --help``, and all aliases.
+"""The list of ``agentworld`` commands, with the sections and summaries of ``agentworld --help``.
 
 The list lets the program show its help without importing any command. To add a command, list it here and create
 ``commands/NAME.py``.
@@ -80,29 +80,14 @@ MORE_SECTIONS: dict[str, dict[str, str]] = {
 }
 """The commands that the help only names. The reference and shell completion show their summaries."""
 
-UNLISTED = {"head": "Show the latest block", "version": "Print the version"}
-"""The commands that the help leaves out, because ``status`` and ``--version`` give the same answers."""
+UNLISTED = {"version": "Print the version"}
+"""The commands that the help leaves out, because ``--version`` gives the same answer."""
 
 SUMMARIES = {
     name: summary
     for section in (*SECTIONS.values(), *MORE_SECTIONS.values(), UNLISTED)
     for name, summary in section.items()
 }
-
-ALIASES = {
-    "agentworld bootstrap": "found",
-    "agentworld leader": "writer",
-    "agentworld transcripts": "records",
-    "agentworld proposal dry-run": "shadow",
-    "agentworld inspect rows --prefix": "--begins",
-    "agentworld mcp --rate-limit": "--limit",
-    "kubectl agentworld leader": "writer",
-    "kubectl agentworld restart": "roll",
-}
-"""The commands and options that were released under another name, each with that name.
-
-Both names behave identically. Command lists and shell completion of commands offer only the current name.
-"""
 
 _RUN = "To run rules, use `agentworld dev FILE`. To start a world, use `agentworld up`."
 _LOGS = "A local world writes the files nodes/*/log in its data directory, which `agentworld list` shows."
@@ -127,5 +112,4 @@ def _module_name(command: str) -> str:
 
 
 MODULES = {command: _module_name(command) for command in SUMMARIES}
-"""The module of each top-level command, by its name or alias."""
-MODULES |= {alias: MODULES[name] for name in MODULES if (alias := ALIASES.get(f"agentworld {name}"))}
+"""The module of each top-level command."""

@@ -376,7 +376,7 @@ def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:
     if genesis_hash(genesis) != origin.genesis_hash:
         message = f"does not match the genesis hash {origin.genesis_hash}"
         raise HashMismatch(
-            message, field="--genesis", value=genesis_hash(genesis), remedy="specify the correct file or hash"
+            message, field="--genesis-file", value=genesis_hash(genesis), remedy="specify the correct file or hash"
         )
     return genesis
 

@@ -61,5 +61,5 @@ async def test_beats_continue_when_the_sequencer_is_frozen_or_killed(tmp_path: P
             await passes(5, "after the writer was killed")
 
             await local.settled()
-            report = await verify(client.url, "--genesis", started.genesis_hash)
+            report = await verify(client.url, "--genesis-hash", started.genesis_hash)
             assert report["height"] >= 20

@@ -64,12 +64,14 @@ async def test_genesis_modules_run_and_reach_joining_nodes_and_archives(tmp_path
             assert all(receipt["ok"] for receipt in receipts), receipts
 
             head = await local.same_head([*local.validators(), "aurora-gateway-0"])
-            report = await verify(client.url, "--genesis", before.genesis_hash)
+            report = await verify(client.url, "--genesis-hash", before.genesis_hash)
             assert (report["height"], report["state_root"]) == (head["height"], head["state_root"])
 
             archive, copy = tmp_path / "world.tar", tmp_path / "copy"
-            await run_json("export", str(archive), "--gateway", client.url, "--genesis", before.genesis_hash)
-        imported = await run_json("import", str(archive), "--data", str(copy), "--genesis", before.genesis_hash)
+            await run_json("export", str(archive), "--gateway", client.url, "--genesis-hash", before.genesis_hash)
+        imported = await run_json(
+            "import", str(archive), "--node-data", str(copy), "--genesis-hash", before.genesis_hash
+        )
         assert imported["state_root"] == head["state_root"]
 
 

@@ -80,7 +80,7 @@ async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner
             assert (await run_cli(*words)).returncode == 0, words
         (tmp_path / "ca.crt").write_text(authority.pem)
         monkeypatch.setenv("AGENTWORLD_CA_FILE", str(tmp_path / "ca.crt"))
-        assert "needs a bearer token" in (await run_cli("head", "--gateway", url)).stderr
+        assert "needs a bearer token" in (await run_cli("module", "list", "--gateway", url)).stderr
         with monkeypatch.context() as patch:
             patch.setenv("AGENTWORLD_TOKEN", AUDIT_TOKEN)
             assert "the token auditors has the role Read" in (await run_cli(*JOIN)).stderr

@@ -60,7 +60,7 @@ async def test_key_rotates_under_load_and_the_ledger_verifies(tmp_path: Path) ->
                 "the old key is retired",
             )
             receipts = first + await flowing
-            report = await verify(client.url, "--genesis", before.genesis_hash)
+            report = await verify(client.url, "--genesis-hash", before.genesis_hash)
 
         assert output == ["world/aurora unchanged", "membershipkey/aurora-0-signing configured"]
         assert all(receipt["status"] == "committed" and receipt["ok"] for receipt in receipts)
@@ -122,7 +122,7 @@ async def test_manifests_add_and_remove_validators_and_revoke_keys(tmp_path: Pat
 
             receipts = await client.submit(moves(actors, 4), wait=True)
             assert all(receipt["ok"] for receipt in receipts)
-            report = await verify(client.url, "--genesis", before.genesis_hash)
+            report = await verify(client.url, "--genesis-hash", before.genesis_hash)
             assert report["height"] == (await local.same_head(local.validators()))["height"]
 
 

@@ -103,7 +103,7 @@ async def test_repeatedly_killing_all_processes_loses_and_duplicates_no_action(
         await check(local, submitters.promised)
         head = await local.same_head(local.validators())
         async with local.client() as client:
-            report = await verify(client.url, "--genesis", state.genesis_hash)
+            report = await verify(client.url, "--genesis-hash", state.genesis_hash)
         assert report["state_root"] == head["state_root"]
         assert report["actions"] == count + len(actors), "each action is in the ledger exactly once"
 
@@ -164,7 +164,7 @@ async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Pat
         actors = agents(1)
         async with local.client() as client:
             assert [item["status"] for item in await client.submit(registrations(actors), wait=True)] == ["committed"]
-            await verify(client.url, "--genesis", before.genesis_hash)
+            await verify(client.url, "--genesis-hash", before.genesis_hash)
 
 
 @pytest.mark.timeout(3600)
@@ -192,4 +192,4 @@ async def test_world_that_lost_all_blocks_waits_until_a_copy_is_restored(tmp_pat
         async with local.client() as client:
             receipts = await client.submit(moves(actors, 2), wait=True)
             assert [receipt["status"] for receipt in receipts] == ["committed"] * 2
-            await verify(client.url, "--genesis", before.genesis_hash)
+            await verify(client.url, "--genesis-hash", before.genesis_hash)

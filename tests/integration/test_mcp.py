@@ -130,16 +130,16 @@ async def test_mcp_agents_act_see_rule_changes_and_leave_verifiable_transcripts(
                     assert (await call(client, "town_feast")).endswith(' "cheers"')
             assert await ended(process, signal.SIGTERM) == (0, "")
         files = [str(folder / f"{name}.jsonl") for name in ("bob", "cleo")]
-        checked = await run_cli("records", *files, "-o", "json")
+        checked = await run_cli("transcripts", *files, "-o", "json")
         assert [(one["actions"], one["unsealed"]) for one in json.loads(checked.stdout)["records"]] == [(2, 0), (1, 0)]
         # Ada's stdio client kills a server that is slow to exit, so the end of her transcript may be unsealed.
-        assert (await run_cli("records", str(folder))).stdout.count("record-") == 4
+        assert (await run_cli("transcripts", str(folder))).stdout.count("record-") == 4
         assert (await run_cli("export", str(tmp_path / "world.tar"))).returncode == 0
-        archived = await run_cli("records", *files, "--source", str(tmp_path / "world.tar"), "-o", "json")
+        archived = await run_cli("transcripts", *files, "--source", str(tmp_path / "world.tar"), "-o", "json")
         assert archived.stdout == checked.stdout
         path = folder / "cleo.jsonl"
         path.write_text(path.read_text().replace("good morning", "good night"))
-        changed = await run_cli("records", str(path))
+        changed = await run_cli("transcripts", str(path))
         assert changed.returncode == 4
         assert re.search(r"hash_mismatch.*cleo\.jsonl: .*cleo.*record-", changed.stderr), changed.stderr
 
@@ -154,7 +154,7 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
         async with connect(agents=["ada", "bob"]) as (one, other):
             assert (one.id, other.id, one.client) == ("ada", "bob", other.client)
             await asyncio.gather(one.register(1, 1), other.register(2, 2))
-        words = ("-a", "ada", "-a", "bob", "--limit", 1, "--http", 0, "-o", "json")
+        words = ("-a", "ada", "-a", "bob", "--rate-limit", 1, "--http", 0, "-o", "json")
         async with mcp_process(*words) as process, aiohttp.ClientSession() as http:
             served = await first_line(process)
             token = served["tokens"]["ada"]
@@ -211,8 +211,8 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
         pytest.param(["mcp", "-a", "ada,bob"], "--http 0", id="several-agents-on-stdio"),
         pytest.param(["mcp", "-a", "ada,ada", "--http", "0"], "ada", id="duplicate-agent"),
         pytest.param(["mcp", "-a", "ada", "--model", "small"], "--record", id="model-without-record"),
-        pytest.param(["records", "nowhere.jsonl"], "nowhere.jsonl", id="missing-transcript"),
-        pytest.param(["records", str(TOWN.parent)], str(TOWN.parent), id="directory-without-transcripts"),
+        pytest.param(["transcripts", "nowhere.jsonl"], "nowhere.jsonl", id="missing-transcript"),
+        pytest.param(["transcripts", str(TOWN.parent)], str(TOWN.parent), id="directory-without-transcripts"),
     ],
 )
 async def test_invalid_arguments_are_explained(words, token, silent_gateway, text_snapshot):

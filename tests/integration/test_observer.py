@@ -31,7 +31,7 @@ async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_pat
             assert (report["applied"], report["rejected"]) == (1, 0)
 
             url = f"http://127.0.0.1:{free_port()}"
-            words += ["--data-folder", str(tmp_path / "observer"), "--port", url.rpartition(":")[2]]
+            words += ["--node-data", str(tmp_path / "observer"), "--port", url.rpartition(":")[2]]
             # as a shell does for background jobs
             in_background = functools.partial(signal.signal, signal.SIGINT, signal.SIG_IGN)
             process = await asyncio.create_subprocess_exec(

@@ -48,7 +48,7 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         reset = await run_fresh_cli("reset", "--yes")
         assert reset.returncode == 0, reset.stderr
         assert not (await json_of("list"))[0]["running"]
-        stopped = await run_fresh_cli("head")
+        stopped = await run_fresh_cli("module", "list")
         assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
         again = await json_of("up", "--port", "0", "--detach")
         assert again["height"] == 0

@@ -87,7 +87,6 @@ async def check_evidence(
         str | None,
         typer.Option(
             "--genesis-hash",
-            "--genesis",
             metavar="HASH",
             help="Hash of the trusted genesis. Without it, any genesis is accepted.",
         ),

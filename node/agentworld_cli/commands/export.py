@@ -21,7 +21,7 @@ async def export(
     file: Annotated[Path, typer.Argument(help="The archive to create. It must not exist yet.")],
     *,
     height: Annotated[
-        int | None, typer.Option("--to", "--height", min=0, help="Last height to export. Default: the latest.")
+        int | None, typer.Option("--to", min=0, help="Last height to export. Default: the latest.")
     ] = None,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,

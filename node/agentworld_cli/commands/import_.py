@@ -21,7 +21,7 @@ async def import_(
     file: Annotated[Path, typer.Argument(help="An archive written by `agentworld export`.")],
     data: Annotated[
         Path,
-        typer.Option(*NODE_DATA, "-d", metavar="DIR", help="The data directory to create. It must be new or empty."),
+        typer.Option(NODE_DATA, "-d", metavar="DIR", help="The data directory to create. It must be new or empty."),
     ],
     genesis_hash: GenesisHash = None,
 ) -> Answer:

@@ -38,15 +38,12 @@ async def observe(
     *,
     genesis: Annotated[
         Path | None,
-        typer.Option(
-            "--genesis-file", "--genesis", metavar="FILE", help="The genesis file, if the peers do not serve it."
-        ),
+        typer.Option("--genesis-file", metavar="FILE", help="The genesis file, if the peers do not serve it."),
     ] = None,
     data_folder: Annotated[
         Path | None,
         typer.Option(
-            NODE_DATA[0],
-            "--data-folder",
+            NODE_DATA,
             metavar="DIR",
             help="Data directory to keep and resume from. Default: a temporary directory.",
         ),

@@ -254,7 +254,7 @@ def _start_detached(
     _refuse_running(world_dir)
     arguments = agentworld_command("up", "--data", str(world_dir.absolute()))
     paths = [path if path == STANDARD_INPUT else path.absolute() for path in files]
-    arguments += [part for path in paths for part in ("--filename", str(path))]
+    arguments += [part for path in paths for part in ("--file", str(path))]
     if port is not None:
         arguments += ["--port", str(port)]
     if share:

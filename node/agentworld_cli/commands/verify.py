@@ -50,7 +50,7 @@ async def verify(
         ),
     ] = 1,
     up_to: Annotated[
-        int | None, typer.Option("--to", "--height", min=0, help="Last height to verify. Default: the latest.")
+        int | None, typer.Option("--to", min=0, help="Last height to verify. Default: the latest.")
     ] = None,
     store: Annotated[
         Path | None, typer.Option("--store", metavar="DIR", help="Directory in which to cache fetched blocks.")

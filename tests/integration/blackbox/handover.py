@@ -65,7 +65,7 @@ async def run(world: Running, *, count: int, until_time: float, lease: LeaseConf
 async def transfer(world: Running, number: int, say: Say) -> float:
     """Transfer the lease to another validator. Return the seconds between the last old block and the first new one.
 
-    It runs ``agentworld writer transfer`` in a subprocess, as an administrator would. The startup time of that process
+    It runs ``agentworld leader transfer`` in a subprocess, as an administrator would. The startup time of that process
     is not counted, because blocks are still committed during it.
     """
     writer, term, height = await _writer(world)
@@ -85,7 +85,7 @@ async def _transfer_by_command(world: Running, *, target: str, gateway: str) -> 
     key = world.cluster.material.folder / "gov.pem"
     if not key.exists():
         save(signer("gov"), key)
-    words = ("writer", "transfer", "--to", target, "--key", str(key), "--gateway", world.cluster[gateway].url)
+    words = ("leader", "transfer", "--to", target, "--key", str(key), "--gateway", world.cluster[gateway].url)
     code, _, err = await run_cli(*words, "--output", "json", seconds=COMMAND_SECONDS)
     if code != 0:
         raise RuntimeError(f"the transfer to {target} is refused: {err[-1000:]}")

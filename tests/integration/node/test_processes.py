@@ -93,7 +93,7 @@ async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Pat
             assert {receipt["status"] for receipt in await client.submit(actions)} == {"pooled"}
         assert await lonely.stop() == 0
         data = str(world.material.node_folder("v0") / "data")
-        code, out, err = await run_cli("store", "check", "--data", data, "--output", "json")
+        code, out, err = await run_cli("store", "check", "--node-data", data, "--output", "json")
         assert (code, as_json(out)["waiting"]) == (0, 20), err
         await world.start()
 
@@ -257,7 +257,7 @@ async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Pat
         trust = ("--genesis-hash", exported["genesis_hash"])
         for words in (
             ("verify", str(archive), "--replay", *trust),
-            ("import", str(archive), "--data", str(data), *trust),
+            ("import", str(archive), "--node-data", str(data), *trust),
         ):
             code, out, err = await run_cli(*words, "--output", "json")
             assert code == 0, err

@@ -223,9 +223,9 @@ class TestPlugin:
         assert json.loads(peers.stdout)["node_id"] == "v0"
 
     async def test_without_the_internal_key_a_token_is_used(self, cluster, monkeypatch):
-        head = await self.invoke(cluster, "run", "aurora", "--", "head", secrets=["token-auditors"])
-        assert head.exit_code == 0, head.output
-        assert "with the token auditors (role Read)" in head.stderr
+        listed = await self.invoke(cluster, "run", "aurora", "--", "module", "list", secrets=["token-auditors"])
+        assert listed.exit_code == 0, listed.output
+        assert "with the token auditors (role Read)" in listed.stderr
         monkeypatch.setenv("AGENTWORLD_TOKEN", TEAM)
         assert "Node v0" in (await self.invoke(cluster, "status")).stdout
 

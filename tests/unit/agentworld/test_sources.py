@@ -137,7 +137,7 @@ def test_compare_detects_a_fork_whose_initial_state_differs_beyond_the_keys(
 
 @pytest.mark.slow
 def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, text_snapshot):
-    assert invoke("import", archive, "--data", tmp_path / "data").exit_code == 0
+    assert invoke("import", archive, "--node-data", tmp_path / "data").exit_code == 0
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
     with pytest.raises(VerificationFailed, match="must be 0000"):
         World.from_source(tmp_path / "data", genesis_hash="0" * 64)

@@ -259,7 +259,7 @@ def create_data_directory(path, agents):
     for number in range(agents):
         world.agent(f"a{number}")
     world.export(f"{agents}.tar")
-    assert CliRunner().invoke(app, ["import", f"{agents}.tar", "--data", path]).exit_code == 0
+    assert CliRunner().invoke(app, ["import", f"{agents}.tar", "--node-data", path]).exit_code == 0
 
 
 @pytest.mark.slow

@@ -257,7 +257,7 @@ class TestSubmit:
 
 class TestReadCommands:
     def test_wrong_gateway_path_is_an_error_and_not_an_empty_world(self, node: Node) -> None:
-        result = invoke("head", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
+        result = invoke("module", "list", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
         assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
 
     @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
@@ -277,15 +277,11 @@ class TestReadCommands:
             patch.setattr(node.ledger, "chain", dataclasses.replace(node.ledger.chain, sandbox=sandbox))
             assert f"engine problem  {sandbox.problem}" in invoke(*words).stdout
 
-    def test_head_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
-        assert "no block has been committed yet" in invoke("head").stdout
-        assert lines(invoke("head", "-o", "json")) == [None]
+    def test_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        (head,) = lines(invoke("head", "-o", "json"))
-        assert (head["height"], head["state_root"]) == (1, node.ledger.chain.state_root)
-        assert node.ledger.chain.state_root in invoke("head").stdout
         (status,) = lines(invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}", "-o", "json"))
         assert (status["node_id"], status["head"]["height"]) == ("v0", 1)
+        assert status["head"]["state_root"] == node.ledger.chain.state_root
         assert "v0" in invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}").stdout
         (revocations,) = lines(invoke("revocations", "status", "-o", "json"))
         assert (revocations["node_id"], revocations["revoked"], revocations["members"]) == ("v0", [], [])
@@ -416,7 +412,7 @@ class TestReadCommands:
         assert row["body"] == text
 
     def test_gateway_address_needs_no_scheme(self, node: Node) -> None:
-        for words in (("head",), ("inspect", "state", "meta")):
+        for words in (("module", "list"), ("inspect", "state", "meta")):
             result = invoke(*words, "--gateway", f"localhost:{node.http_port}")
             assert result.exit_code == 0, result.output
 
@@ -486,11 +482,10 @@ class TestReadCommands:
         shown = invoke("store", "repair", "--help").stdout
         assert "--node-data DIR" in shown
         assert "--genesis-file FILE" in shown
-        assert ("--data" in shown, "<" in shown) == (False, False), "a former name, a type of the program"
-        assert invoke("store", "repair", "--data", "/nowhere", "--genesis", "x").exit_code == FAILED, "still accepted"
+        assert "<" not in shown, "the help shows a Python type"
         assert invoke("no-such-command").exit_code == USAGE
-        assert invoke("head", "--colour", "red").exit_code == USAGE
-        assert invoke("head", "--output", "yaml").exit_code == USAGE
+        assert invoke("module", "list", "--colour", "red").exit_code == USAGE
+        assert invoke("module", "list", "--output", "yaml").exit_code == USAGE
 
 
 class TestVerify:
@@ -510,14 +505,14 @@ class TestVerify:
         self, node: Node, ada: tuple[str, ...], tmp_path: Path
     ) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        result = invoke("verify", "--genesis", "a" * 64)
+        result = invoke("verify", "--genesis-hash", "a" * 64)
         assert (result.exit_code, "height 0" in result.stderr) == (NOT_VERIFIED, True)
-        result = invoke("verify", "--genesis", "a" * 64, "-o", "json")
+        result = invoke("verify", "--genesis-hash", "a" * 64, "-o", "json")
         assert json.loads(result.stderr)["error"]["height"] == 0
 
     def test_future_height_exits_with_3(self, node: Node) -> None:
-        assert invoke("verify", "--height", 7).exit_code == NO_ANSWER
-        assert invoke("verify", "--height", -1).exit_code == USAGE
+        assert invoke("verify", "--to", 7).exit_code == NO_ANSWER
+        assert invoke("verify", "--to", -1).exit_code == USAGE
 
     def test_diff_of_equal_states_reports_no_change(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
@@ -583,7 +578,7 @@ class TestMisbehavingGateways:
     def hurry(self, monkeypatch: pytest.MonkeyPatch) -> None:
         disable_retries(monkeypatch)
 
-    @pytest.mark.parametrize("words", [("head",), ("status",), ("verify",), ("keys", "list"), ("follow",)])
+    @pytest.mark.parametrize("words", [("module", "list"), ("status",), ("verify",), ("keys", "list"), ("follow",)])
     def test_unreachable_gateway_exits_with_3(self, words: tuple[str, ...], silent_address: str) -> None:
         result = invoke(*words, "--gateway", f"http://{silent_address}")
         assert result.exit_code == NO_ANSWER
@@ -592,13 +587,15 @@ class TestMisbehavingGateways:
 
     @pytest.mark.parametrize("address", ["nonsense", "ftp://host", "http://", "http://host:99999", "http://host:x"])
     def test_invalid_gateway_address_is_reported(self, address: str, text_snapshot: SnapshotAssertion) -> None:
-        result = invoke("head", "--gateway", address)
+        result = invoke("module", "list", "--gateway", address)
         assert result.exit_code == FAILED
         assert "(invalid_field) gateway:" in result.stderr
         assert f"(got '{address}')" in result.stderr
         assert result.stderr == text_snapshot
 
-    @pytest.mark.parametrize("words", few_of([("head",), ("status",), ("verify",), ("keys", "list"), ("follow",)], 2))
+    @pytest.mark.parametrize(
+        "words", few_of([("module", "list"), ("status",), ("verify",), ("keys", "list"), ("follow",)], 2)
+    )
     @pytest.mark.parametrize(
         ("answer", "code"),
         [
@@ -620,7 +617,7 @@ class TestMisbehavingGateways:
 
     def test_malformed_response_is_reported_as_an_error(self, background: Background) -> None:
         with background_gateway(background, web.Response(body=b"garbage")) as gateway:
-            for words in (("head",), ("status",), ("verify",), ("keys", "list")):
+            for words in (("module", "list"), ("status",), ("verify",), ("keys", "list")):
                 result = invoke(*words, "--gateway", gateway.url)
                 assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
 
@@ -743,7 +740,7 @@ class TestMain:
             raise KeyboardInterrupt
 
         monkeypatch.setattr(gateway_module.GatewayClient, "__init__", interrupt)
-        assert invoke("head").exit_code == INTERRUPTED
+        assert invoke("module", "list").exit_code == INTERRUPTED
 
 
 class background_gateway:  # noqa: N801 - used like a function

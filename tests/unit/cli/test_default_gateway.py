@@ -53,7 +53,7 @@ def add_world(base: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AddWorld]
         yield add
 
 
-@pytest.mark.parametrize("words", ["head", "events", "module list", "inspect block 1"])
+@pytest.mark.parametrize("words", ["events", "module list", "inspect block 1"])
 def test_commands_use_the_projects_world_unless_told_otherwise(
     add_world: AddWorld, monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
@@ -63,7 +63,7 @@ def test_commands_use_the_projects_world_unless_told_otherwise(
     monkeypatch.chdir("agents")
     assert f"connect to {OWN}" in invoke(*words.split()).stderr
     assert f"connect to {DEFAULT_GATEWAY}" in invoke(*words.split(), "-g", DEFAULT_GATEWAY).stderr
-    assert "--gateway" in format_command("head", gateway=DEFAULT_GATEWAY)
+    assert "--gateway" in format_command("module", "list", gateway=DEFAULT_GATEWAY)
     monkeypatch.setenv("AGENTWORLD_GATEWAY", DEFAULT_GATEWAY)
     assert f"connect to {DEFAULT_GATEWAY}" in invoke(*words.split()).stderr
 
@@ -99,7 +99,7 @@ def test_the_only_world_in_the_default_location_is_not_taken_from_another_projec
 
 def test_a_directory_without_a_world_is_told_whose_world_it_uses(add_world: AddWorld) -> None:
     other = add_world("../copy", DEFAULT_GATEWAY)
-    result = invoke("head", "-o", "json")
+    result = invoke("module", "list", "-o", "json")
     assert f"note: using the world of {Path('../copy').resolve()}" in result.stderr
     assert "note" not in result.stdout
     Origins(other, DEFAULT_GATEWAY).record("hash", Path("lake.py"))
@@ -150,7 +150,7 @@ def test_commands_for_a_copy_never_reach_its_original(
             monkeypatch.setenv("AGENTWORLD_DATA", str(copy))
         else:
             monkeypatch.chdir(copy)
-        assert expected in invoke("head").stderr
+        assert expected in invoke("module", "list").stderr
     assert "is not running" in invoke("down").stderr
     assert invoke("reset", "--yes").exit_code == 0
     assert [(folder / "genesis.cbor").exists() for folder in (base / "shop", stopped)] == [True, False]

@@ -45,7 +45,7 @@ def test_stored_help_equals_the_help_of_each_command(commands: dict[str, Any], c
         assert find_help(program, [*words.split(), "--help"]) == command.get_help(context), "run hack/generate-docs"
 
 
-@pytest.mark.parametrize("words", [[], ["dev"], ["dev", "lake.py", "--help"], ["found", "-h"], ["nothing", "-h"]])
+@pytest.mark.parametrize("words", [[], ["dev"], ["dev", "lake.py", "--help"], ["nothing", "-h"]])
 def test_any_other_command_line_is_left_to_the_parser(words: list[str]) -> None:
     assert find_help("agentworld", words) is None
 
@@ -81,3 +81,11 @@ def test_reference_does_not_depend_on_the_environment(monkeypatch: pytest.Monkey
     for name in ("HOME", "XDG_DATA_HOME", "AGENTWORLD_DATA", "AGENTWORLD_GATEWAY", "COLUMNS"):
         monkeypatch.setenv(name, "40")
     assert cli.page() == page
+
+
+def test_every_command_and_option_has_one_name_and_is_shown(commands: dict[str, Any]) -> None:
+    for path, command in commands.items():
+        assert [name for name, item in getattr(command, "commands", {}).items() if item.hidden] == [], path
+        for option in (param for param in command.params if param.param_type_name == "option"):
+            long_names = [name for name in option.opts if name.startswith("--")]
+            assert (len(long_names), option.hidden) == (1, False), (path, option.opts)

@@ -62,7 +62,7 @@ async def test_exported_log_verifies_and_tampering_is_detected(
         assert found == {"entries": 3, "last_sequence": 3, "hash": exported["hash"]}
     assert (await run(world, "audit", "export", file)).exit_code == FAILED, "nothing is overwritten"
 
-    wrong = await run(world, "audit", "verify", file, "--genesis", "b" * 64)
+    wrong = await run(world, "audit", "verify", file, "--genesis-hash", "b" * 64)
     assert (wrong.exit_code, "first entry" in wrong.output) == (NOT_VERIFIED, True)
     unknown = await run(world, "audit", "verify", file, "--known", "b" * 64)
     assert (unknown.exit_code, "--known" in unknown.output) == (NOT_VERIFIED, True)
@@ -104,7 +104,7 @@ async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(
     world: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
     genesis = world.material.genesis
-    before = await answer(world, "directory", "verify", "--height", 2, "--genesis", genesis_hash(genesis))
+    before = await answer(world, "directory", "verify", "--height", 2, "--genesis-hash", genesis_hash(genesis))
     assert (before["epoch"], before["signers"]) == (1, ["v0"])
     assert [key["key_id"] for key in before["members"][0]["keys"]] == [signer("v0").key_id]
     assert before["directory_hash"] == directory_hash(genesis.directory)
@@ -118,7 +118,7 @@ async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(
 
     assert (await run(world, "directory", "verify", "--height", 99)).exit_code == NO_ANSWER
     assert (await run(world, "directory", "verify", "--height", 0)).exit_code == USAGE
-    assert (await run(world, "directory", "verify", "--genesis", "b" * 64)).exit_code == NOT_VERIFIED
+    assert (await run(world, "directory", "verify", "--genesis-hash", "b" * 64)).exit_code == NOT_VERIFIED
 
 
 @pytest.mark.slow

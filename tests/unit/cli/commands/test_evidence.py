@@ -117,7 +117,7 @@ class TestInvalidUsage:
         ("words", "item"),
         [
             (["--public-key", KEY, "--source", "x"], proof()),
-            (["--public-key", KEY, "--genesis", genesis_hash(GENESIS)], proof()),
+            (["--public-key", KEY, "--genesis-hash", genesis_hash(GENESIS)], proof()),
             (["--public-key", KEY], EvidenceFile(GENESIS, (), proof())),
             (["--source", "x"], EvidenceFile(GENESIS, (), proof())),
         ],
@@ -149,5 +149,5 @@ class TestInvalidUsage:
 def test_evidence_file_is_read_from_a_pipe_as_base64_or_bytes() -> None:
     file = EvidenceFile(GENESIS, (), proof())
     for stdin in (text(file), text(file).encode("utf-16"), encode(file)):
-        result = check("-", "--genesis", genesis_hash(GENESIS), stdin=stdin)
+        result = check("-", "--genesis-hash", genesis_hash(GENESIS), stdin=stdin)
         assert result.exit_code == 0, result.output

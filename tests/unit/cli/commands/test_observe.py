@@ -14,9 +14,9 @@ from agentworld_cli.app import app
 
 def test_missing_genesis_file_error_names_the_option(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     missing = tmp_path / "genesis.cbor"
-    typed = ["--world", "aurora", "--genesis-hash", "ab" * 32, "--peer", "127.0.0.1:1", "--genesis", str(missing)]
-    result = CliRunner().invoke(app, ["observe", *typed, "--data-folder", str(tmp_path / "data")])
+    typed = ["--world", "aurora", "--genesis-hash", "ab" * 32, "--peer", "127.0.0.1:1", "--genesis-file", str(missing)]
+    result = CliRunner().invoke(app, ["observe", *typed, "--node-data", str(tmp_path / "data")])
     assert result.exit_code == 1
     says = " ".join(result.stderr.split())
-    assert "--genesis" in says
+    assert "--genesis-file" in says
     assert says.replace(os.strerror(errno.ENOENT), "<ENOENT>") == text_snapshot

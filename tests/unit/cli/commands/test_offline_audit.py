@@ -227,17 +227,17 @@ class TestArchives:
         assert document(invoke("inspect", "agent", "bob", "--source", archive, "-o", "json"))["height"] == 8
         assert "object/lamp" in invoke("diff", 3, 8, "--source", archive).stdout
         folder = tmp_path / "data"
-        assert document(invoke("import", archive, "--data", folder, *trust, "-o", "json"))["replayed"] is True
+        assert document(invoke("import", archive, "--node-data", folder, *trust, "-o", "json"))["replayed"] is True
         assert document(invoke("verify", folder, "--replay", "-o", "json"))["state_root"] == chain.state.state_root
-        result = invoke("export", tmp_path / "five.tar", "--height", 5, "--source", folder)
+        result = invoke("export", tmp_path / "five.tar", "--to", 5, "--source", folder)
         assert (result.exit_code, "archive hash" in result.stdout) == (0, True)
-        result = invoke("import", tmp_path / "five.tar", "--data", tmp_path / "five")
+        result = invoke("import", tmp_path / "five.tar", "--node-data", tmp_path / "five")
         assert result.stdout.splitlines()[-1] == text_snapshot
 
     def test_failed_export_writes_nothing(self, data: Path, tmp_path: Path) -> None:
         (tmp_path / "mine").write_text("mine")
         assert invoke("export", tmp_path / "mine", "--source", data).exit_code == FAILED
-        assert invoke("export", tmp_path / "world.tar", "--source", data, "--height", 99).exit_code == NO_ANSWER
+        assert invoke("export", tmp_path / "world.tar", "--source", data, "--to", 99).exit_code == NO_ANSWER
         wrong = ("--genesis-hash", "d" * 64)
         assert invoke("export", tmp_path / "world.tar", "--source", data, *wrong).exit_code == NOT_VERIFIED
         assert [path.name for path in tmp_path.iterdir()] == ["mine"]
@@ -246,12 +246,12 @@ class TestArchives:
         self, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
         (tmp_path / "world.tar").write_bytes(b"garbage" * 200)
-        for words in (("verify",), ("import", "--data", tmp_path / "data")):
+        for words in (("verify",), ("import", "--node-data", tmp_path / "data")):
             result = invoke(*words, tmp_path / "world.tar", "-o", "json")
             assert result.exit_code == FAILED, result.output
             assert json.loads(result.stderr)["error"]["message"] == text_snapshot
         assert [path.name for path in tmp_path.iterdir()] == ["world.tar"]
-        assert invoke("import", tmp_path / "none.tar", "--data", tmp_path / "data").exit_code == FAILED
+        assert invoke("import", tmp_path / "none.tar", "--node-data", tmp_path / "data").exit_code == FAILED
         assert invoke("import", tmp_path / "world.tar").exit_code == USAGE
 
 

@@ -46,14 +46,14 @@ def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(
 ) -> None:
     lost = needed_blobs(chain, 4)["receipts"]
     lose_blob(folder, lost)
-    result = invoke("check", "--data", folder)
+    result = invoke("check", "--node-data", folder)
     assert (result.exit_code, lost in result.output) == (NOT_VERIFIED, True)
     next_step = shlex.split(result.output.rpartition("agentworld store ")[2])
-    told = json.loads(invoke("check", "--data", folder, "-o", "json").output)
+    told = json.loads(invoke("check", "--node-data", folder, "-o", "json").output)
     assert told["findings"] == [{"hash": lost, "problem": "missing", "kind": "receipts", "height": 4}]
     result = invoke(*next_step, "-o", "json")
     assert (result.exit_code, json.loads(result.output)["mended"]) == (0, {"execution": 1})
-    result = invoke("check", "--data", folder)
+    result = invoke("check", "--node-data", folder)
     assert result.exit_code == 0
     assert result.output.splitlines()[-1] == text_snapshot
 
@@ -63,11 +63,11 @@ def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Cha
     for name in (lost, genesis_hash(chain.genesis)):
         lose_blob(folder, name)
     (folder / "pool.cbor").write_bytes(b"garbage")
-    result = invoke("repair", "--data", folder)
+    result = invoke("repair", "--node-data", folder)
     assert result.exit_code == NOT_VERIFIED
     assert all(word in result.output for word in (lost, "--genesis-file", "pool.cbor"))
     (folder / "votes.sqlite").unlink()
-    result = invoke("repair", "--data", folder)
+    result = invoke("repair", "--node-data", folder)
     assert (result.exit_code, "--votes-lost" in result.output) == (NOT_VERIFIED, True)
 
 
@@ -76,22 +76,22 @@ def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(
 ) -> None:
     with WorldFile(folder / "world.sqlite") as world:
         world.put([b"nobody's"])
-    assert wording(invoke("gc", "--data", folder, "--dry-run")) == text_snapshot(name="dry run")
-    told = json.loads(invoke("gc", "--data", folder, "--quarantine", "-o", "json").output)
+    assert wording(invoke("gc", "--node-data", folder, "--dry-run")) == text_snapshot(name="dry run")
+    told = json.loads(invoke("gc", "--node-data", folder, "--quarantine", "-o", "json").output)
     assert told["removed"] == {"blobs": 1, "bytes": 8}
-    result = invoke("gc", "--data", folder, "--max-bytes", 1)
+    result = invoke("gc", "--node-data", folder, "--max-bytes", 1)
     assert result.exit_code == FAILED
     assert wording(result) == text_snapshot(name="over the limit")
 
 
 def test_pins_are_added_listed_and_removed(folder: Path, text_snapshot: SnapshotAssertion) -> None:
-    assert wording(invoke("pins", "list", "--data", folder)) == text_snapshot(name="no pins")
-    assert "block 12" in invoke("pins", "add", 12, "--data", folder, "--note", "audit [2026]").output
-    assert "audit [2026]" in invoke("pins", "list", "--data", folder).output
-    (pin,) = json.loads(invoke("pins", "list", "--data", folder, "-o", "json").output)
+    assert wording(invoke("pins", "list", "--node-data", folder)) == text_snapshot(name="no pins")
+    assert "block 12" in invoke("pins", "add", 12, "--node-data", folder, "--note", "audit [2026]").output
+    assert "audit [2026]" in invoke("pins", "list", "--node-data", folder).output
+    (pin,) = json.loads(invoke("pins", "list", "--node-data", folder, "-o", "json").output)
     assert (pin["kind"], pin["height"], pin["note"]) == ("block", 12, "audit [2026]")
-    assert wording(invoke("pins", "add", 3, "--data", folder)) == text_snapshot(name="snapshot no longer stored")
-    assert wording(invoke("pins", "remove", pin["hash"], "--data", folder)) == text_snapshot(name="removed")
+    assert wording(invoke("pins", "add", 3, "--node-data", folder)) == text_snapshot(name="snapshot no longer stored")
+    assert wording(invoke("pins", "remove", pin["hash"], "--node-data", folder)) == text_snapshot(name="removed")
 
 
 def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
@@ -99,19 +99,19 @@ def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
 ) -> None:
     ledger = Ledger.open(folder, chain.genesis)
     for command in ("check", "repair", "gc"):
-        assert error_code(command, "--data", folder) == DataDirLocked.code
-    told = json.loads(invoke("copy", tmp_path / "copy", "--data", folder, "-o", "json").output)
+        assert error_code(command, "--node-data", folder) == DataDirLocked.code
+    told = json.loads(invoke("copy", tmp_path / "copy", "--node-data", folder, "-o", "json").output)
     ledger.close()
     assert told["bytes"] > 50_000
-    assert invoke("check", "--data", tmp_path / "copy").exit_code == 0
+    assert invoke("check", "--node-data", tmp_path / "copy").exit_code == 0
 
 
 @pytest.mark.parametrize(
     "command", [["check"], ["repair"], ["gc"], ["copy", "/nowhere"], ["pins", "list"], ["pins", "add", "1"]]
 )
 def test_every_command_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, command: list[str]) -> None:
-    result = invoke(*command, "--data", tmp_path)
+    result = invoke(*command, "--node-data", tmp_path)
     assert (result.exit_code, "--node-data" in result.output, "world.sqlite" in result.output) == (FAILED, True, True)
-    assert error_code(*command, "--data", tmp_path) == "not_found"
+    assert error_code(*command, "--node-data", tmp_path) == "not_found"
     assert list(tmp_path.iterdir()) == []
     assert invoke(*command).exit_code == USAGE

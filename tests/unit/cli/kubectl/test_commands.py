@@ -216,7 +216,7 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     found = iter([cluster.operator, cluster.operator, cluster.operator, renewed])
     monkeypatch.setattr(operator_liveness, "_read_lease", lambda *_: {"spec": next(found)})
     monkeypatch.setattr(operator_liveness, "POLL_SECONDS", 0)
-    assert "one at a time" in cluster.invoke("roll").stdout
+    assert "one at a time" in cluster.invoke("restart").stdout
 
 
 @pytest.mark.parametrize(
@@ -235,7 +235,7 @@ def test_operator_that_renews_on_demand_is_judged_by_the_lease_of_its_election(
         },
         "aw.leader": {"spec": {"holderIdentity": leader, "renewTime": lease_time()}},
     }
-    assert ("no operator has been active" not in cluster.invoke("roll").stdout) == is_live
+    assert ("no operator has been active" not in cluster.invoke("restart").stdout) == is_live
     assert any("aw.leader" in call and "--namespace=system" in call for call in cluster.calls) == (holder == "new")
 
 
@@ -244,7 +244,7 @@ def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
 ) -> None:
     cluster.operator = {}
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
-    for command in ("status", "roll"):
+    for command in ("status", "restart"):
         shown = cluster.invoke(command)
         says = " ".join((shown.stdout + shown.stderr).split())
         assert "`kubectl get pods -A -l" in says
@@ -260,14 +260,14 @@ def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster, text_snapsho
         return {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-2", "term": 4})], "events": [event]}
 
     cluster.says["objects"] = {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-0", "term": 3})]}
-    shown = cluster.invoke("writer").stdout
+    shown = cluster.invoke("leader").stdout
     assert ("aurora-0" in shown, "term 3" in shown) == (True, True)
     assert shown == text_snapshot
     cluster.says["after"] = moved("WriterTransferred", "aurora-2 writes, in term 4")
-    assert cluster.invoke("writer", "--to", "aurora-2").stdout == "aurora-2 writes, in term 4\n"
+    assert cluster.invoke("leader", "--to", "aurora-2").stdout == "aurora-2 writes, in term 4\n"
     assert f"annotate --overwrite worlds.agentworld.dev/aurora {TRANSFER_TO}=aurora-2" in cluster.calls
     cluster.says["after"] = moved("TransferRefused", "the writer lease does not go to x: no such Validator")
-    refused = cluster.invoke("writer", "--to", "x")
+    refused = cluster.invoke("leader", "--to", "x")
     assert (refused.exit_code, "does not go to x" in refused.stderr) == (FAILED, True)
 
 
@@ -279,7 +279,7 @@ def test_transfer_timeout_reports_what_blocks_it(
     waiting = world(conditions=[row])
     waiting["metadata"]["annotations"] = {TRANSFER_TO: "aurora-2"}
     cluster.says["objects"] = {"worlds.agentworld.dev": [waiting]}
-    late = cluster.invoke("writer", "--to", "aurora-2")
+    late = cluster.invoke("leader", "--to", "aurora-2")
     assert (late.exit_code, "nobody has the Lease" in late.stderr) == (NO_ANSWER, True)
     assert late.stderr == text_snapshot
 
@@ -301,7 +301,7 @@ def test_blocked_roll_reports_the_spec_field_that_blocks_it(
 ) -> None:
     monkeypatch.setattr(kubectl_commands, "unix_ms", lambda: START_MS)
     cluster.says["objects"] = {"worlds.agentworld.dev": [{**world(), "spec": spec}]}
-    asked = cluster.invoke("roll")
+    asked = cluster.invoke("restart")
     assert f"spec.{says}" in asked.stdout
     assert asked.stdout == text_snapshot
     assert "one at a time" not in asked.stdout
@@ -310,7 +310,7 @@ def test_blocked_roll_reports_the_spec_field_that_blocks_it(
 
 def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cluster) -> None:
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
-    assert "one at a time" in cluster.invoke("roll").stdout
+    assert "one at a time" in cluster.invoke("restart").stdout
     asked = "annotate --overwrite worlds.agentworld.dev/aurora agentworld.dev/restarted-at=20"
     assert any(call.startswith(asked) for call in cluster.calls)
     assert cluster.invoke("logs").stdout == "aurora-0  INFO ready\n"
@@ -404,7 +404,7 @@ def test_kubectl_and_world_lookup_errors_include_a_remedy(
 ) -> None:
     given(cluster, monkeypatch)
     errors = set()
-    for command in ("status", "writer", "roll", "logs"):
+    for command in ("status", "leader", "restart", "logs"):
         refused = cluster.invoke(command, *words)
         assert refused.exit_code in (FAILED, NO_ANSWER)
         errors.add(" ".join(refused.stderr.split()))

@@ -88,7 +88,7 @@ async def test_commands_report_that_a_shared_world_has_no_sequencer(
 
     lines = (await run("consensus", "status")).output.splitlines()
     assert [" ".join(line.split()) for line in lines if "lease" in line.lower()] == text_snapshot
-    refused = await run("writer", "transfer", "--to", "b-0")
+    refused = await run("leader", "transfer", "--to", "b-0")
     assert refused.exit_code
     assert " ".join(refused.output.split()) == text_snapshot
     wish = add_signature(WriterTransfer(WORLD, "b-0", 0, now_ms() + 1000, ()), signer("gov"))

@@ -216,7 +216,7 @@ async def test_the_writer_transfer_command_hands_over_the_lease(
     url = world.nodes["g0"].url
 
     async def invoke(*words: str) -> Result:
-        return await asyncio.to_thread(CliRunner().invoke, app, ["writer", "transfer", "--gateway", url, *words])
+        return await asyncio.to_thread(CliRunner().invoke, app, ["leader", "transfer", "--gateway", url, *words])
 
     before, target = world.writer(), others(world)[0]
     assert (await invoke("--to", target)).exit_code == FAILED, "no key"

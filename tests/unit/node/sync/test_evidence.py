@@ -159,10 +159,10 @@ class TestApiAndCli:
                 text_snapshot=text_snapshot,
             )
 
-        checked = await invoke("check", saved, "--genesis", genesis, "--output", "json")
+        checked = await invoke("check", saved, "--genesis-hash", genesis, "--output", "json")
         assert json.loads(checked.output) == row | {"epoch": 1, "genesis": genesis}
-        assert "--genesis" in (await invoke("check", saved)).output
-        assert (await invoke("check", saved, "--genesis", "0" * 64)).exit_code == NOT_VERIFIED
+        assert "--genesis-hash" in (await invoke("check", saved)).output
+        assert (await invoke("check", saved, "--genesis-hash", "0" * 64)).exit_code == NOT_VERIFIED
         data = bytearray(saved.read_bytes())
         data[-1] ^= 1
         saved.write_bytes(data)
@@ -189,12 +189,12 @@ class TestApiAndCli:
         alone, forged = folder / "alone", folder / "forged"
         alone.write_bytes(base64.b64encode(encode(found)))
         genesis = facts["genesis"]
-        checked = await invoke("check", alone, "--source", source, "--genesis", genesis, "--output", "json")
+        checked = await invoke("check", alone, "--source", source, "--genesis-hash", genesis, "--output", "json")
         assert json.loads(checked.output) == facts
         unpinned = await invoke("check", alone, "--source", source)
         assert "--genesis-hash" in unpinned.output
         assert " ".join(unpinned.output.split()) == text_snapshot
-        assert (await invoke("check", alone, "--source", source, "--genesis", "0" * 64)).exit_code == NOT_VERIFIED
+        assert (await invoke("check", alone, "--source", source, "--genesis-hash", "0" * 64)).exit_code == NOT_VERIFIED
         bad = dataclasses.replace(found, first=dataclasses.replace(found.first, height=6))
         forged.write_bytes(encode(bad))
         assert (await invoke("check", forged, "--source", source)).exit_code == NOT_VERIFIED
