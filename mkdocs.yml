@@ -28,14 +28,6 @@ markdown_extensions:
       custom_fences:
         - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
 
-# Messages of past releases name these pages, which only point to their successors.
-not_in_nav: |
-  /governance.md
-  /guides/fast-runs.md
-  /kubernetes.md
-  /modules.md
-  /operations/offline-governance-keys.md
-
 nav:
   - Home: README.md
   - Getting started:
@@ -72,7 +64,6 @@ nav:
       - operations/alerts.md
       - operations/troubleshooting.md
       - operations/upgrades.md
-      - operations/older-releases.md
       - operations/multi-party-worlds.md
       - operations/auditing.md
   - Concepts:
@@ -107,8 +98,8 @@ nav:
       - reference/sweeps.md
       - reference/input-data.md
       - reference/fast-mode.md
+      - reference/compatibility.md
       - reference/protocol-versions.md
-      - reference/consensus-protocol.md
       - reference/bucket-format.md
       - reference/data-directory.md
       - reference/wire-format.md
@@ -119,5 +110,7 @@ nav:
       - develop/benchmarks.md
       - develop/local-cluster.md
       - develop/decisions.md
+      - develop/consensus-protocol.md
+      - develop/peer-protocol.md
       - develop/releasing.md
       - develop/updating-wasmtime.md

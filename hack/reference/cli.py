@@ -15,7 +15,7 @@ import typer
 
 from agentworld_cli.app import EXIT_CODES, app
 from agentworld_cli.kubectl.commands import plugin
-from agentworld_cli.registry import ALIASES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES, UNLISTED
+from agentworld_cli.registry import MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES, UNLISTED
 from reference.markdown import table
 
 _INTRODUCTION = """\
@@ -34,11 +34,6 @@ shell, run `agentworld --install-completion`.
 """
 
 _EXIT_CODE_NOTE = "After exit code 3, the outcome may be unknown: a submitted action can still be committed.\n"
-
-_ALIAS_NOTE = """\
-Some commands and options were released under another name. Both names behave identically, with the same JSON output and
-exit codes. Options that have several long names are listed with their commands.
-"""
 
 _INPUT_FORMATS = """\
 ## Input formats
@@ -90,7 +85,6 @@ _MARKUP = re.compile(r"(`[^`]*`)|((?<![\w-])--?[a-z][a-z-]*)|([*<\[$]|(?<!\w)_|_
 
 def page() -> str:
     """Return the whole page as Markdown."""
-    aliases = ((f"`{path}`", f"`{path.rpartition(' ')[0]} {alias}`") for path, alias in ALIASES.items())
     variables = ((", ".join(f"`{name}`" for name in names.split(", ")), text) for names, text in ENVIRONMENT.items())
     root, plugin_root = load_programs()
     commands = [item for program in (root, plugin_root) for _, item in walk("", program)]
@@ -104,9 +98,6 @@ def page() -> str:
         "## Environment variables\n",
         table(("Variable", "Description"), variables),
         _INPUT_FORMATS,
-        "## Aliases\n",
-        _ALIAS_NOTE,
-        table(("Name", "Also available as"), aliases),
         "## Common options\n",
         "The section of each command names the common options that it accepts.\n",
         table(("Option", "Default", "Description"), common),
@@ -127,11 +118,10 @@ def load_programs() -> tuple[Any, Any]:
 
 
 def walk(path: str, command: Any) -> Iterator[tuple[str, Any]]:
-    """Yield a command and all its subcommands except aliases, each with its full name."""
+    """Yield a command and all its subcommands, each with its full name."""
     yield path, command
     for name, item in getattr(command, "commands", {}).items():
-        if not item.hidden:
-            yield from walk(f"{path} {name}", item)
+        yield from walk(f"{path} {name}", item)
 
 
 def _main_program(root: Any, common: Collection[Row]) -> Iterator[str]:
@@ -150,7 +140,7 @@ def _command(path: str, command: Any, common: Collection[Row], *, level: int) ->
     """Yield the section of a command, followed by the sections of its subcommands."""
     yield f"{'#' * level} {path}\n"
     yield _prose(command.help)
-    if subcommands := {name: item for name, item in getattr(command, "commands", {}).items() if not item.hidden}:
+    if subcommands := getattr(command, "commands", {}):
         rows = ((_link(path, name), _escape(item.help.partition("\n\n")[0])) for name, item in subcommands.items())
         yield table(("Command", "Description"), rows)
         for name, item in subcommands.items():
@@ -163,7 +153,7 @@ def _command(path: str, command: Any, common: Collection[Row], *, level: int) ->
         yield _parameter_table("Argument", arguments)
     if own := [option for option in _options_of(command) if _row(option) not in common]:
         yield _parameter_table("Option", own)
-    if names := [f"`{_long_names(option)[0]}`" for option in _options_of(command) if option not in own]:
+    if names := [f"`{_long_name(option)}`" for option in _options_of(command) if option not in own]:
         yield f"[Common options](#common-options): {', '.join(names)}.\n"
     if command.epilog:
         # The examples contain placeholders, so they are not marked as shell code that can be run.
@@ -171,7 +161,7 @@ def _command(path: str, command: Any, common: Collection[Row], *, level: int) ->
 
 
 def _options_of(command: Any) -> list[Any]:
-    return [param for param in command.params if param.param_type_name == "option" and not param.hidden]
+    return [param for param in command.params if param.param_type_name == "option"]
 
 
 def _parameter_table(kind: str, params: list[Any]) -> str:
@@ -182,20 +172,15 @@ def _row(param: Any) -> Row:
     return _name(param), _default(param), _describe(param)
 
 
-def _long_names(param: Any) -> list[str]:
-    return [name for name in param.opts if name.startswith("--")]
-
-
-def _legacy_names(param: Any) -> list[str]:
-    """Return the long names of an option other than the first, which help does not list."""
-    return _long_names(param)[1:]
+def _long_name(param: Any) -> str:
+    return str(next(name for name in param.opts if name.startswith("--")))
 
 
 def _name(param: Any) -> str:
     """Return the placeholder of an argument, or the names of an option with the placeholder of its value."""
     if param.param_type_name == "argument":
         return _code(param.metavar)
-    names = [*sorted((name for name in param.opts if name not in _legacy_names(param)), key=len), *param.secondary_opts]
+    names = [*sorted(param.opts, key=len), *param.secondary_opts]
     value = "" if param.is_flag else f" {param.metavar or '|'.join(param.type.choices)}"
     return _code(", ".join(names) + value)
 
@@ -222,14 +207,13 @@ def _default(param: Any) -> str:
 
 
 def _describe(param: Any) -> str:
-    """Return the help of a parameter, with its range, other names and environment variable."""
+    """Return the help of a parameter, with its range and environment variable."""
     sentences = [_escape(param.help.partition(_DEFAULT_PREFIX)[0])]
     minimum, maximum = getattr(param.type, "min", None), getattr(param.type, "max", None)
     if maximum is not None:
         sentences.append(f"Range: {minimum} to {maximum}.")
     elif minimum is not None:
         sentences.append(f"Minimum: {minimum}.")
-    sentences += [f"Also available as `{name}`." for name in _legacy_names(param) if f"as {name}." not in param.help]
     if param.envvar:
         if param.envvar not in ENVIRONMENT:
             raise SystemExit(f"add {param.envvar} to ENVIRONMENT in hack/reference/cli.py")

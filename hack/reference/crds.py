@@ -12,7 +12,6 @@ import yaml
 from agentworld_core.manifests.fields import (
     SIZE_FORMAT,
     Check,
-    Deprecated,
     Field,
     GenesisParameter,
     Immutable,
@@ -53,7 +52,6 @@ SCALE = {
     "labelSelectorPath": ".status.selector",
 }
 DURATION_HINT = "A duration such as 500ms, 15s, 1m30s or 24h."
-DEPRECATED = "Deprecated."
 CONVERTIBLE_DURATION = r"^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$"
 """Matches every valid duration, and other texts that CEL can convert. It is much shorter than the exact pattern."""
 
@@ -96,7 +94,7 @@ KINDS = (
             ("Phase", ".status.phase", "One-word summary of the conditions."),
             ("Validators", ".status.validators.summary", "Ready and desired validators, such as 3/4."),
             ("Height", ".status.head.height", "Height of the latest committed block."),
-            ("Writer", ".status.sequencer.holder", "Current leader, which is the validator that orders actions."),
+            ("Leader", ".status.sequencer.holder", "Current leader, which is the validator that orders actions."),
             AGE,
             ("Backup", BUCKET_TIME, "Age of the latest complete backup in the bucket."),
         ),
@@ -229,11 +227,9 @@ def rules_of(spec: type[Any]) -> list[dict[str, str]]:
 
 
 def field_description(field: Field, comment: str) -> str:
-    """Return a field's description: its comment, plus notes if it is deprecated, in the genesis, or a duration."""
+    """Return a field's description: its comment, plus notes if it is in the genesis or a duration."""
     is_duration = field.attribute.endswith("_ms")
     sentences = [comment]
-    if any(isinstance(mark, Deprecated) for mark in field.marks):
-        sentences.insert(0, DEPRECATED)
     for mark in field.marks:
         if isinstance(mark, GenesisParameter):
             value = getattr(NEW_WORLD, mark.name)
@@ -363,7 +359,7 @@ def default_of(field: Field) -> Any:
     if field.attribute.endswith("_ms"):
         if not value:
             return None
-        # Defaults are compared as strings, and the first release wrote one minute as 60s.
+        # Defaults are compared as strings, and stored resources have one minute as 60s.
         return "60s" if value == 60_000 else format_duration(value)
     if isinstance(value, tuple):
         return list(value)

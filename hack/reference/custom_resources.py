@@ -10,7 +10,7 @@ from typing import Any
 from agentworld_core.manifests.fields import fields_of
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import Validator
-from reference.crds import COMMAND, DEPRECATED, DURATION_HINT, KINDS, VALIDATIONS, Kind, object_schema, spec_schema
+from reference.crds import COMMAND, DURATION_HINT, KINDS, VALIDATIONS, Kind, object_schema, spec_schema
 from reference.markdown import table
 from wirespec.files import ROOT, with_sections
 
@@ -69,7 +69,6 @@ def outputs() -> dict[Path, bytes]:
     """Return the expected content of the page, by path."""
     sections = {"template": _field_table(list(_walk(object_schema(ValidatorTemplate, "", []), "")))}
     sections["common fields"] = describe_common_fields(COMMON_FIELDS)
-    sections["deprecated fields"] = _describe_deprecated_fields()
     for kind in KINDS:
         name = kind.spec.__name__
         sections[f"{name} spec"] = _describe_object(name, _own_spec_schema(kind), "spec")
@@ -79,7 +78,7 @@ def outputs() -> dict[Path, bytes]:
 
 
 def describe_common_fields(fields: dict[str, dict[str, str]]) -> str:
-    """Return a table of fields with links to their sections. Exit if one does not exist or is deprecated."""
+    """Return a table of fields with links to their sections. Exit if one does not exist."""
     rows = []
     for name, purposes in fields.items():
         spec = spec_schema(next(kind for kind in KINDS if kind.spec.__name__ == name), [])
@@ -87,8 +86,8 @@ def describe_common_fields(fields: dict[str, dict[str, str]]) -> str:
             field = spec
             for part in path.split(".")[1:]:
                 field = field.get("properties", {}).get(part)
-                if field is None or field["description"].startswith(DEPRECATED):
-                    raise SystemExit(f"{name} {path} does not exist or is deprecated: remove it from COMMON_FIELDS")
+                if field is None:
+                    raise SystemExit(f"{name} {path} does not exist: remove it from COMMON_FIELDS")
             rows.append((name, f"[`{path}`](#{_find_anchor(name, spec, path)})", purpose))
     return table(("Kind", "Field", "Purpose"), rows)
 
@@ -100,17 +99,6 @@ def _find_anchor(kind: str, spec: Schema, path: str) -> str:
     top_name = path.split(".")[1]
     has_subsection = any(_walk(spec["properties"][top_name], ""))
     return f"{kind}-spec{top_name if has_subsection else ''}".lower()
-
-
-def _describe_deprecated_fields() -> str:
-    """Return a table of the deprecated fields of all kinds."""
-    rows = []
-    for kind in KINDS:
-        fields = (*_walk(spec_schema(kind, []), "spec"), *_walk(object_schema(kind.status, "status", []), "status"))
-        for path, field, _ in fields:
-            if field["description"].startswith(DEPRECATED):
-                rows.append((kind.spec.__name__, f"`{path}`", field["description"].removeprefix(DEPRECATED)))
-    return table(("Kind", "Field", "Reason and replacement"), rows)
 
 
 def _own_spec_schema(kind: Kind) -> Schema:

@@ -1,10 +1,17 @@
-"""Generate the tables and the worked example of docs/reference/wire-format.md and docs/reference/wire-messages.md."""
+"""Generate the tables and the worked example of wire-format.md, wire-messages.md and peer-protocol.md.
+
+The reference promises what it shows, so it lists only the public messages. The others travel only between nodes, and
+the page for developers links to their classes.
+"""
 
 from __future__ import annotations
 
+import functools
+import inspect
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
 
 from agentworld_core.codec import DEFAULT_LIMIT, encode, encode_value
 from agentworld_core.codec_plans import MAX_DEPTH
@@ -13,7 +20,19 @@ from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
 from agentworld_core.signing import signed_bytes
 from agentworld_core.world.actions import action_id_of, envelope_id
 from reference.markdown import table
-from wirespec.routes import GOSSIP, HTTP, NETWORK_LIMITS, RAW_BODIES, REQUESTS, ROUTES, SIGNERS
+from wirespec.files import ROOT
+from wirespec.routes import (
+    GOSSIP,
+    HTTP,
+    IN_FILES,
+    NETWORK_LIMITS,
+    PUBLIC_GOSSIP,
+    PUBLIC_REQUESTS,
+    RAW_BODIES,
+    REQUESTS,
+    ROUTES,
+    SIGNERS,
+)
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
@@ -45,16 +64,18 @@ def wire_sections() -> dict[str, str]:
         raise SystemExit(f"hack/wirespec/routes.py names unknown messages: {sorted(unknown)}")
     return {
         "limits": table(("Item", "Limit"), _limit_rows()),
-        "topics": table(("Topic", "Message"), _route_rows(GOSSIP)),
-        "requests": table(
-            ("Protocol", "Request", "Response"),
-            (
-                (", ".join(f"`{name}`" for name in names), *map(_external_link, bodies))
-                for bodies, names in itertools.groupby(REQUESTS, lambda name: REQUESTS[name])
-            ),
-        ),
-        "http": table(("Endpoint", "Message"), _route_rows(HTTP)),
+        "topics": table(("Topic", "Message"), _route_rows(PUBLIC_GOSSIP, _link_from_reference)),
+        "requests": _request_table(PUBLIC_REQUESTS, _link_from_reference),
+        "http": table(("Endpoint", "Message"), _route_rows(HTTP, _link_from_reference)),
         "example": "\n".join(_example_lines()) + "\n",
+    }
+
+
+def peer_sections() -> dict[str, str]:
+    """Return the generated sections of docs/develop/peer-protocol.md by name."""
+    return {
+        "topics": table(("Topic", "Message"), _route_rows(GOSSIP, _link_from_develop)),
+        "requests": _request_table((name for name in REQUESTS if name not in PUBLIC_REQUESTS), _link_from_develop),
     }
 
 
@@ -67,10 +88,34 @@ def message_sections() -> dict[str, str]:
     if signed != SIGNERS.keys():
         raise SystemExit(f"hack/wirespec/routes.py: SIGNERS is out of date for {sorted(signed ^ SIGNERS.keys())}")
     return {
-        "numbers": ", ".join(f"{number} {_link(message.name)}" for number, message in all_messages().items()) + "\n",
+        "numbers": ", ".join(f"{message.number} {_link(message.name)}" for message in _public_messages()) + "\n",
         "repeated fields": table(("Field", "Type", "Description"), _common_field_rows()),
-        "messages": "\n".join(line for message in all_messages().values() for line in _message_lines(message)),
+        "messages": "\n".join(line for message in _public_messages() for line in _message_lines(message)),
     }
+
+
+@functools.cache
+def _public_messages() -> tuple[Message, ...]:
+    """Return the messages that are stored or exchanged with clients, and the messages in their fields."""
+    by_name = {message.name: message for message in all_messages().values()}
+    pending = [name for name, routes in ROUTES.items() if any(route.channel != GOSSIP for route in routes)]
+    pending += [*IN_FILES, *(body for name in PUBLIC_REQUESTS for body in REQUESTS[name])]
+    public: set[str] = set()
+    while pending:
+        name = pending.pop()
+        if name not in public:
+            public.add(name)
+            pending += (nested for _, kind in by_name[name].fields for nested in kind.message_names)
+    return tuple(message for name, message in by_name.items() if name in public)
+
+
+def _request_table(protocols: Iterable[str], link: Callable[[str], str]) -> str:
+    """Return a table of requests. Adjacent protocols with the same bodies share a row."""
+    rows = (
+        (", ".join(f"`{name}`" for name in names), *(body if body in RAW_BODIES else link(body) for body in bodies))
+        for bodies, names in itertools.groupby(protocols, lambda name: REQUESTS[name])
+    )
+    return table(("Protocol", "Request", "Response"), rows)
 
 
 def _limit_rows() -> Iterator[tuple[str, str]]:
@@ -82,7 +127,7 @@ def _limit_rows() -> Iterator[tuple[str, str]]:
     yield "Concurrent requests per peer", str(NETWORK_LIMITS.serve_per_peer)
 
 
-def _route_rows(channel: str) -> Iterator[tuple[str, str]]:
+def _route_rows(channel: str, link: Callable[[str], str]) -> Iterator[tuple[str, str]]:
     """Yield the table rows (places, message link) for the messages that use a channel, such as gossip or HTTP.
 
     Adjacent places with the same size limit share a row. The limit is shown unless it is the default.
@@ -91,12 +136,19 @@ def _route_rows(channel: str) -> Iterator[tuple[str, str]]:
         matching = [route for route in routes if route.channel == channel]
         for limit, places in itertools.groupby(matching, lambda route: route.limit):
             limit_suffix = "" if limit == DEFAULT_LIMIT else f", {_format_size(limit)}"
-            yield ", ".join(place.where for place in places), f"{_external_link(name)}{limit_suffix}"
+            yield ", ".join(place.where for place in places), f"{link(name)}{limit_suffix}"
 
 
-def _external_link(body: str) -> str:
-    """Return a Markdown link to a message in wire-messages.md. The description of a raw body is returned unchanged."""
-    return body if body in RAW_BODIES else f"[{body}](wire-messages.md#{body})"
+def _link_from_reference(name: str) -> str:
+    return f"[{name}](wire-messages.md#{name})"
+
+
+def _link_from_develop(name: str) -> str:
+    """Return a link to a public message in the reference, or to the source file of an internal one."""
+    message = next(message for message in all_messages().values() if message.name == name)
+    if message in _public_messages():
+        return f"[{name}](../reference/wire-messages.md#{name})"
+    return f"[{name}](../../{Path(inspect.getfile(message.cls)).resolve().relative_to(ROOT).as_posix()})"
 
 
 def _format_size(count: int) -> str:
@@ -117,7 +169,7 @@ def _common_field_rows() -> Iterator[tuple[str, str, str]]:
     Exit unless the field has one type in all messages that use the default description.
     """
     for name, meaning in _COMMON_FIELDS.items():
-        users = (message for message in all_messages().values() if _is_common_field(message, name))
+        users = (message for message in _public_messages() if _is_common_field(message, name))
         type_names = {kind.as_markdown() for message in users for field, kind in message.fields if field == name}
         if len(type_names) != 1:
             raise SystemExit(f"hack/wirespec/reference.py: {name} has the types {sorted(type_names)}")
@@ -132,11 +184,11 @@ def _message_lines(message: Message) -> Iterator[str]:
     sentences = [f"Schema number {message.number}, {count}. {_docstring_to_markdown(message.meaning)}"]
     if message.is_signed:
         sentences.append(f"Signed by {SIGNERS[message.name]}.")
-    # The gossip topics and HTTP endpoints are listed in the tables of docs/reference/wire-format.md.
+    # The gossip topics and HTTP endpoints are listed in the tables of wire-format.md and peer-protocol.md.
     sentences += (
         f"{route.channel}: {route.where}, at most {_format_size(route.limit)}."
         for route in ROUTES.get(message.name, ())
-        if route.channel not in (GOSSIP, HTTP)
+        if route.channel not in (GOSSIP, PUBLIC_GOSSIP, HTTP)
     )
     yield " ".join(sentences)
     yield ""

@@ -30,6 +30,7 @@ from agentworld_node.network.interface import Limits
 from agentworld_node.sync import block_sync, evidence, peer_discovery
 
 DHT, GOSSIP, HTTP = "Published for discovery", "gossip", "HTTP"
+PUBLIC_GOSSIP = "gossip that other libp2p programs may use"
 ROW, BLOB, ACTION = "Stored in SQLite", "Stored as a blob", "Sent inside an action"
 
 
@@ -48,7 +49,7 @@ class Route:
 
 ROUTES: dict[str, tuple[Route, ...]] = {
     "actions": (
-        Route(GOSSIP, "`aw.<world>.action`", gossip_admission.MESSAGE_LIMIT),
+        Route(PUBLIC_GOSSIP, "`aw.<world>.action`", gossip_admission.MESSAGE_LIMIT),
         Route(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),
     ),
     "action_origins": (Route(GOSSIP, "`aw.<world>.action.origins`", origins.MAX_MESSAGE_BYTES),),
@@ -69,7 +70,7 @@ ROUTES: dict[str, tuple[Route, ...]] = {
     "failure_notice": (Route(GOSSIP, "`aw.<world>.consensus.disputes`", dispute_notices.MAX_MESSAGE_BYTES),),
     "vote": (Route(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
-        Route(GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
+        Route(PUBLIC_GOSSIP, "`aw.<world>.head`", block_sync.MAX_HEAD_BYTES),
         Route(HTTP, "`GET /v1/head`"),
     ),
     "directory": (
@@ -150,6 +151,12 @@ REQUESTS = {
     "prove_life": (NONCE, SIGN_OF_LIFE),
 }
 """The request and response body of each protocol between nodes: a message name, or one of ``RAW_BODIES``."""
+
+PUBLIC_REQUESTS = ("get_blocks", "get_content")
+"""The requests that other libp2p programs may send."""
+
+IN_FILES = ("archive", "evidence_file", "first_state")
+"""The stored messages that have no route and are no field of another message."""
 
 SIGNERS = {
     "action": "the actor, with `public_key`; the first `agent.register` binds this key to `actor_id`",

@@ -53,6 +53,13 @@ class FieldType:
         ]
         return min(limits, default=None)
 
+    @property
+    def message_names(self) -> tuple[str, ...]:
+        """The names of the messages that the field, or each item of a list, can be."""
+        if isinstance(self.of, FieldType):
+            return self.of.message_names
+        return () if self.of is None else (self.of, *self.alternatives)
+
     def allows(self, value: Any) -> bool:
         """Return whether a value of the correct type satisfies all constraints."""
         return all(rule.check(value) for rule in self.rules)

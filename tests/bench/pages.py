@@ -1,4 +1,4 @@
-"""The tables of results. A row is in performance.md or in benchmarks.md, and the README repeats the bold ones."""
+"""The tables of results. performance.md has the rows for users, and the README repeats the bold ones."""
 
 from __future__ import annotations
 

@@ -17,7 +17,6 @@ from tests.bench.report import (
     PAGE,
     README,
     ROOT,
-    USER_PAGE,
     Result,
     format_row,
     publish,
@@ -31,7 +30,7 @@ MEMORY = Result(id="memory", case="memory after an hour", ours=200, unit="MiB")
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    for name in (PAGE, USER_PAGE, README):
+    for name in (PAGE, README):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"before\n{BEGIN}\n{END}\nafter\n")
     return tmp_path
@@ -39,24 +38,24 @@ def root(tmp_path: Path) -> Path:
 
 def table_after(root: Path, result: Result, machine: str) -> str:
     publish([result], machine, subjects=["town", "memory"], root=root)
-    return read_generated(root / USER_PAGE)
+    return read_generated(root / PAGE)
 
 
-def test_each_row_is_on_its_page_and_the_readme_repeats_three() -> None:
-    for_users, others, headlines = (parse_tables(read_generated(ROOT / page)) for page in (USER_PAGE, PAGE, README))
+def test_the_page_has_the_rows_for_users_and_the_readme_repeats_three() -> None:
+    for_users, headlines = (parse_tables(read_generated(ROOT / page)) for page in (PAGE, README))
     assert all(row.is_for_users for row in for_users)
-    assert not any(row.is_for_users for row in others)
     assert (len(headlines), 12 <= len(for_users) <= 18) == (3, True)
-    assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / USER_PAGE))
+    assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE))
 
 
-def test_the_pages_show_losses_but_no_goal_or_earlier_release(root: Path) -> None:
-    row = Result(id="fleet", case="Many: memory", ours=5, theirs=10, unit="MB", peer="agent-world 0.2.0", limit=4)
-    loss = replace(row, case="Many: rate", unit="Hz", peer="a tenth of them", ratios=[0.5], goal=1)
-    publish([row, replace(loss, peer=row.peer), loss], "machine A", subjects=["town", "fleet"], root=root)
+def test_the_page_shows_losses_but_no_goal_or_earlier_release(root: Path) -> None:
+    row = Result(id="beats", case="Idle: disk", ours=5, theirs=10, unit="MB", peer="agent-world 0.2.0", limit=4)
+    loss = replace(row, case="Idle: CPU", unit="Hz", peer="a tenth of them", ratios=[0.5], goal=1)
+    not_for_users = replace(row, case="Idle: memory")
+    publish([row, replace(loss, peer=row.peer), loss, not_for_users], "machine A", subjects=["beats"], root=root)
     assert read_generated(root / PAGE).splitlines()[4:] == [
-        "| `fleet` | Many: memory | 5 MB |  |",
-        "| `fleet` | Many: rate | 5 Hz | 0.50 times the rate of a tenth of them (10 Hz) |",
+        "| `beats` | Idle: disk | 5 MB |  |",
+        "| `beats` | Idle: CPU | 5 Hz | 0.50 times the rate of a tenth of them (10 Hz) |",
     ]
 
 
@@ -116,30 +115,28 @@ def test_patch_releases_of_python_share_a_table(root: Path, python: str) -> None
 
 
 def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:
-    failed = replace(TOWN, case="slow: case `slow`", error="no | block")
-    lossy, slow = (replace(TOWN, case=f"{name}: time", headline=False) for name in ("lossy", "slow"))
-    publish([failed, lossy], "machine A", subjects=["town"], root=root)
-    assert "| `town` | slow: case `slow` | failed | no / block |" in read_generated(root / PAGE)
+    lossy, slow = (replace(TOWN, case=f"{name}: time") for name in ("lossy", "slow"))
+    publish([replace(slow, ours=9), lossy], "machine A", subjects=["town"], root=root)
     for result, expected in ((replace(slow, partial=True), [slow, lossy]), (lossy, [lossy])):
         publish([result], "machine A", subjects=["town"], root=root)
         assert read_generated(root / PAGE).splitlines()[4:] == [*map(format_row, expected)]
 
 
 def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
-    root: Path, monkeypatch: pytest.MonkeyPatch
+    root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    failed = Result(id="town", case="slow", ours=0, unit="", error="no block")
+    failed = Result(id="town", case="slow", ours=0, unit="", error="no | block")
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [failed, TOWN])
     assert bench.main(["--only", "town"], root) == 1
-    assert read_generated(root / PAGE).endswith(format_row(failed))
-    assert read_generated(root / USER_PAGE).endswith(format_row(TOWN))
+    assert "| `town` | slow | failed | no / block |" in capsys.readouterr().out
+    assert read_generated(root / PAGE).endswith(format_row(TOWN))
     assert len(list(root.glob("build/bench-town-*"))) == 1
 
 
 def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [TOWN])
     assert bench.main(["--quick", "--only", "town"], root) == 0
-    assert {read_generated(root / page) for page in (PAGE, USER_PAGE, README)} == {""}
+    assert {read_generated(root / page) for page in (PAGE, README)} == {""}
 
 
 def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,7 +144,14 @@ def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monk
         raise TimeoutError("no block")
 
     compared = Result(
-        id="cometbft", case="rate", ours=40, theirs=10, unit="actions/s", peer="peer", ratios=[2, 4, 8], goal=3
+        id="cometbft",
+        case="WebSockets, against bursts: highest rate",
+        ours=40,
+        theirs=10,
+        unit="actions/s",
+        peer="peer",
+        ratios=[2, 4, 8],
+        goal=3,
     )
     monkeypatch.setattr(bench, "SUBJECTS", {"town": fail, "memory": fail, "cometbft": lambda *_: [compared]})
     assert bench.main([], root) == 1

@@ -1,4 +1,4 @@
-"""Print the CPU time for each unit of fuel of the slowest known work, as the table in docs/reference/limits.md.
+"""Print the CPU time for each unit of fuel of the slowest known work, for docs/reference/limits.md.
 
 Run ``python -m tests.unit.sandbox.slowest_work``.
 """
