@@ -118,11 +118,11 @@ ROUTES: dict[str, tuple[Route, ...]] = {
 
 
 # Descriptions of the request and response bodies that are not messages of the schema.
-DIGEST, NOTHING, DRAFT, TIME = "Digest of the requester's set", "Empty", "Draft of the genesis", "Current time"
+NOTHING, DRAFT, TIME = "Empty", "Draft of the genesis", "Current time"
 GENESIS_HASH = "Genesis hash of the sender"
 HEIGHT = "Height of a snapshot"
 NONCE, SIGN_OF_LIFE = "Nonce of a claim", "[Sign of life](#instances)"
-RAW_BODIES = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH, HEIGHT, NONCE, SIGN_OF_LIFE)
+RAW_BODIES = (NOTHING, DRAFT, TIME, GENESIS_HASH, HEIGHT, NONCE, SIGN_OF_LIFE)
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -133,12 +133,9 @@ REQUESTS = {
     "find_blocks": ("find_blocks", "found_blocks"),
     "get_activity": ("get_activity", "activity"),
     "get_batch": ("get_batch", "batch_outline"),
-    "get_part": ("get_part", "part"),
     "compare_revocations": ("compare_set", "set_difference"),
     "compare_evidence": ("compare_set", "set_difference"),
     "compare_checkpoints": ("compare_set", "set_difference"),
-    "get_revocations": (DIGEST, "revocations"),
-    "get_evidence": (DIGEST, "evidence"),
     "get_votes": ("get_votes", "vote_report"),
     "get_writer": (NOTHING, "writer"),
     "prepare_writer": ("writer_transfer", "readiness"),

@@ -69,7 +69,6 @@ from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, params_hash_of
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_core.world.tree import StateProof, Tree, TreeInner, parse_node
-from agentworld_node.consensus.legacy_parts import GetPart, Part
 from agentworld_node.ledger.records import LogStart, StoredDirectory, StoredLock, StoredVote
 from agentworld_node.sync.state_sync import SnapshotOffer
 from wirespec.schema import FieldType, Message, all_messages
@@ -299,7 +298,7 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 
 def _notice_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
-    yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
+    yield "a beat that timed out", Omissions(7, (Omission(None, "town", True),))
     yield "a failed action", FailureNotice(7, (Omission(world.actions[0].action_id, "town", False),), ())
     yield "a beat that raised an error", Omission(None, None, False)
     digest, engine = bytes(range(16)), "wasmtime 51.0.0 on x86_64"
@@ -335,10 +334,7 @@ def _stored_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
 
 def _offer_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     data = encode(world.body.batch)
-    part = content_id(data)
-    yield "the same proposal as an offer", ProposalOffer(world.body.proposal, world.body.block, len(data), (part,))
-    yield "the only part of its batch, asked for", GetPart(WORLD, part)
-    yield "the answer with the part", Part(data)
+    yield "the same proposal as an offer", ProposalOffer(world.body.proposal, world.body.block, len(data), ())
 
 
 def _content_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
