@@ -2592,12 +2592,6 @@ export async function playerWorld({ gateway = "", after, wait, signal, token, ca
   return world;
 }
 
-/** Fetch the description from a route that every role may use. A gateway of an earlier release lacks that route. */
-async function fetchPublicDescription(where) {
-  const world = await playerWorld(where).catch(nullIfNotFound);
-  return world ? world.description : description(where);
-}
-
 /**
  * Throw ActionNotTaken if a payload violates the schema of a module.
  *
@@ -2606,7 +2600,8 @@ async function fetchPublicDescription(where) {
 async function checkPayload({ gateway, credentials }, kind, payload) {
   if (descriptionCache.has(gateway) && !findSchemaViolation(await descriptionCache.get(gateway), kind, payload)) return;
   const signal = AbortSignal.timeout(DESCRIPTION_TIMEOUT_MS);
-  descriptionCache.set(gateway, fetchPublicDescription({ gateway, ...credentials, signal }).catch(() => null));
+  const fetched = playerWorld({ gateway, ...credentials, signal }); // every role may use this route
+  descriptionCache.set(gateway, fetched.then((world) => world.description).catch(() => null));
   const violation = findSchemaViolation(await descriptionCache.get(gateway), kind, payload);
   if (violation) throw new ActionNotTaken(`refused: ${violation}`, "denied");
 }
@@ -2812,11 +2807,10 @@ export class Agent {
    */
   async register(position) {
     const record = await readSigned(this, "agent", {}).catch((error) => {
-      if (error.reason === "wrong_key") throw createWrongKeyError(this.id);
-      return nullIfNotFound(error); // a gateway of an earlier release lacks the route
+      throw error.reason === "wrong_key" ? createWrongKeyError(this.id) : error;
     });
-    if (record?.status === "active") return;
-    const payload = { position: position ?? record?.start_position ?? [0, 0] };
+    if (record.status === "active") return;
+    const payload = { position: position ?? record.start_position };
     await /** @type {Agent<any>} */ (this).act("agent.register", payload).catch((error) => {
       if (error.code !== "already_exists") throw error; // another process has registered the agent meanwhile
     });

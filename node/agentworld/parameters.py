@@ -16,11 +16,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agentworld.file_tracking import untracked
 from agentworld.table_input import CONVERSION_REMEDIES
 from agentworld.values import alone
 from agentworld_client.build_warnings import BuildWarning, Report, issue_warnings
-from agentworld_client.local_imports import read_local_imports
 from agentworld_client.overrides import hash_value, read_overrides, with_overrides
 from agentworld_client.util.numpy_values import fits_float, is_whole_float, library_of, unwrap
 from agentworld_core.errors import InvalidField
@@ -86,22 +84,6 @@ def _share(scripts: Mapping[Path, Sequence[_File]], values: Mapping[str, object]
 def share_among(codes: Sequence[ScriptSource], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
     """Return the result of ``share`` for scripts with their imports."""
     return share({code.path: code.source for code in codes}, values, {code.path: code.imports for code in codes})
-
-
-def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
-    """Return a script's source with these values written into it. Release 0.1.0 offered this function.
-
-    It changes no imported file, so use ``set_parameters`` instead.
-    """
-    if not values:
-        return source
-    file = _File(path.name, "", source)
-    _share({path: [file]}, values)
-    with alone, untracked():
-        imports = read_local_imports(path, source)
-        for name, value in values.items():
-            file = _replace_value(file, name, value, imports=imports)
-    return file.source
 
 
 def set_parameters(
@@ -276,7 +258,7 @@ def _replace_value(file: _File, name: str, value: object, *, imports: Mapping[st
     signatures = Signatures(file.name, tree, Namespace(tree, imports, key=file.key))
     schema = {} if annotation is None else signatures.schema(annotation)
     if declares_float(schema) and "enum" not in schema:
-        schema = {}  # a schema would refuse a tuple for list[float], which scripts of earlier releases may have
+        schema = {}  # a schema would refuse a tuple for list[float], which the script of a stored study may have
     # Schemas have no unions, so only the annotation shows that RATE: float | str = 1 takes 0.5.
     types = [] if schema or annotation is None else _scalar_types(annotation)
     value = _convert_value(value, default, f"{name} of {file.name}", schema=schema, types=types)

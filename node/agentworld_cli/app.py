@@ -180,8 +180,8 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
     """Create a group of subcommands named ``name`` inside the group ``within``."""
-    group = typer.Typer(name=name, cls=Group, help=summary, no_args_is_help=True)
-    within.add_typer(group)
+    group = typer.Typer(cls=Group, help=summary, no_args_is_help=True)
+    within.add_typer(group, name=name)
     return group
 
 

@@ -4,9 +4,9 @@ A client has one connection for the actions that wait for their commit, and one 
 its unanswered actions are sent again at once, in order. That is not a failure of the submission: only HTTP, or a
 gateway that cannot be reached at all, produces an error, which ``Retries`` then handles as for any request.
 
-A handshake can fail because the gateway is older, a proxy does not upgrade, or the token is refused. The client then
-uses HTTP, and likewise after a connection that has ended without a single result. It tries the socket again with
-backoff, in the background, so that a proxy that hangs delays only the first actions.
+A handshake can fail because a proxy does not upgrade, or the token is refused. The client then uses HTTP, and likewise
+after a connection that has ended without a single result. It tries the socket again with backoff, in the background, so
+that a proxy that hangs delays only the first actions.
 
 A proxy's 502 can mean either an outage or that it lacks WebSockets. The request over HTTP tells them apart: if it fails
 too, the socket's backoff is reset.

@@ -25,7 +25,7 @@ from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.parsing import expect_kind_pattern, kind_matches, read_json
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal
-from agentworld_core.world.state import StateDraft
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft
 from agentworld_core.world.tree import Tree
 
 
@@ -36,11 +36,10 @@ def description_of(tree: Tree) -> dict[str, Any]:
     return described_by([(module, read_artifact(draft, module.wasm_hash) or b"") for module in modules], draft.rules)
 
 
-def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3) -> dict[str, Any]:
+def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = MAX_PROTOCOL_VERSION) -> dict[str, Any]:
     """Return the description of a world's actions and events, given the manifest and the code of each module.
 
-    ``rules`` is the world's protocol version, which determines the built-in actions. It defaults to 3 for backward
-    compatibility; pass ``MAX_PROTOCOL_VERSION`` for the newest.
+    ``rules`` is the world's protocol version, which determines the built-in actions.
     """
     return {
         "actions": payload_schemas_for(rules),

@@ -1,4 +1,4 @@
-"""Warn when the default limit has cut a list of state entries. The limit is part of the released API."""
+"""Warn when the default limit has cut a list of state entries."""
 
 from __future__ import annotations
 

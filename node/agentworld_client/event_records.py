@@ -39,8 +39,8 @@ class BlockRecords:
 class TableLayout:
     """Names the columns of a table, from the records that it has been shown with ``add``.
 
-    A field always keeps its name. The columns of the origin come last, because earlier releases had only the others.
-    One of them gets a prefix if a field has its name and another value.
+    A field always keeps its name. The columns of the origin come last. One of them gets a prefix if a field has its
+    name and another value.
     """
 
     def __init__(self) -> None:

@@ -145,13 +145,6 @@ class EventStreams:
                     yield document
                     if document is None and await self._transport.leave_stalled(url, "/v1/events"):
                         return
-        except GatewayError as error:
-            if not query or error.field not in ("to", "kind", "agent", "row"):
-                raise
-            # A gateway of an earlier release rejects these parameters. Request all events, and let the caller filter
-            # them.
-            async for document in self._stream(url, height, None, EVERYTHING):
-                yield document
         except (aiohttp.ClientError, TimeoutError) as error:
             raise unreachable(url, error) from error
         raise GatewayUnreachable(

@@ -12,7 +12,7 @@ from typing import Any
 
 from agentworld_client.event_records import BlockRecords, Record, build_table
 from agentworld_client.util.columns import as_fields
-from agentworld_core.codec import Value, decode_value  # noqa: F401 - released programs may import Value from here
+from agentworld_core.codec import decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.ids import check_id

@@ -64,12 +64,11 @@ async def adopt_valid_key(agent: SigningAgent, read_record: ReadRecord) -> dict[
 def is_wrong_key(refusal: Mapping[str, Any]) -> bool:
     """Return whether a gateway's error or a receipt refuses an action because another key owns its agent's id.
 
-    A receipt has no reason, and neither do the errors of older gateways. Their texts are fixed.
+    A receipt has no reason, but its text is fixed.
     """
     if refusal.get("reason") == WRONG_KEY:
         return True
-    texts = ("another key signs for ", "this actor is registered with a different key")
-    return refusal.get("code") == Unauthorized.code and str(refusal.get("message")).startswith(texts)
+    return refusal.get("code") == Unauthorized.code and str(refusal.get("message")).startswith("another key signs for ")
 
 
 def wrong_key_error(agent_id: str, remedy: str) -> Unauthorized:

@@ -3,7 +3,7 @@
 A link such as ``https://HOST/#token=TOKEN`` carries a token. The share link for the accounts of an issuer instead names
 the audiences of the world's tokens, as in ``/invite/SECRET-for-DIGESTS``. A client sends the token of its environment
 only to a link that names its audience, so that the host of another world does not receive it by accident. The digests
-are attached to the secret, because released clients accept nothing else between the secret and the route.
+are attached to the secret, so that the link has a single path segment between ``/invite/`` and the route.
 """
 
 from __future__ import annotations

@@ -214,8 +214,6 @@ class HttpTransport:
         except (AgentWorldError, TimeoutError) as error:
             log.debug("failed to probe the gateway %s: %r", without_credentials(url), error)
             return None
-        if world.get("stalled"):  # a gateway before 0.5.0 sends no header
-            self.note_stall(url, is_stalled=True)
         return world if isinstance(world.get("height"), int) else None
 
     def note_success(self) -> None:

@@ -18,7 +18,6 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.generated_names import RESERVED_PREFIX
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 from agentworld_core.world.modules.script_names import Namespace
-from agentworld_sandbox.rewrites import NEWER_API_NAMES
 from agentworld_sandbox.script_calls import certain_spellings
 from agentworld_sandbox.script_errors import raise_errors
 from agentworld_sandbox.script_imports import IO_REMEDY, find_defined_names, find_missing_members
@@ -77,6 +76,7 @@ _TYPING_REMEDIES = {
         "annotations are not available at run time",
     ),
 }
+_RANDOM_FUNCTIONS = ("chance", "choice", "gauss", "randint", "random", "sample", "shuffle", "uniform")
 # For each rule decorator: the number of arguments that the rule gets, their description, and their usual names.
 _RULE_SIGNATURES = {
     "on": (2, "the state and the action", "state, action"),
@@ -461,7 +461,7 @@ def _find_undefined_names(name: str, tree: ast.Module) -> Iterator[InvalidField]
     for first in () if "*" in defined else first_uses.values():
         suggestions = difflib.get_close_matches(first.id, defined, 1)
         remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
-        if first.id in (*_RULE_SIGNATURES, *NEWER_API_NAMES, "chance", "emit", "refuse", "start"):
+        if first.id in (*_RULE_SIGNATURES, *_RANDOM_FUNCTIONS, "emit", "refuse", "sha256", "start", "view"):
             remedy = f"add `from agentworld import {first.id}`"
         elif first.id in find_defined_names(ast.walk(tree)):
             remedy = "move it out of `if TYPE_CHECKING:`, or write the type in quotes"

@@ -57,7 +57,7 @@ def check_subscriptions(
     """Warn of each ``@on`` and ``@on_event`` that cannot match, or that confuses an action with an event.
 
     ``trees`` has the script's files by name, the script first. ``actions`` and ``events`` are the subscribed patterns.
-    These are not errors, because earlier releases built such scripts, and other modules may emit any kind.
+    These are not errors, because other modules may emit any kind.
     """
     emits = {
         call.node: kind for tree in trees.values() for call, kind in _find_kinds(tree, "emit") if call.text(0, "kind")

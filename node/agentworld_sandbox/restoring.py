@@ -12,14 +12,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import accumulate
 
-from agentworld_core.world.modules.generated_names import earlier_name, generated_name, with_earlier_names
+from agentworld_core.world.modules.generated_names import (
+    STAR_IMPORT_GUARD,
+    earlier_name,
+    generated_name,
+    with_earlier_names,
+)
 from agentworld_core.world.modules.rule_schema import rules_for_actions
 from agentworld_sandbox.rewrites import adapt
 from agentworld_sandbox.script_imports import MODULE_ALIASES
 
 _ADDED_STATEMENTS = re.compile(
     rb"""__annotations__ = \((?:"[^"\n]*",)*\); """
-    rb"|_own_names_of_script = \{[^}\n]*\}; |; globals\(\)\.update\(_own_names_of_script\)"
     rb"|globals\(\)\['__path__'\] = '[^'\n]*'; |\nglobals\(\)\['__path__'\] = '[^'\n]*'\n"
     rb"|\nimport agentworld as _agentworld\n_agentworld\.script\.public_fields = .*\n"
 )
@@ -33,7 +37,7 @@ def restore_source(adapted: bytes, *, is_earlier: bool = False) -> bytes:
 
     ``is_earlier`` says that a release up to 0.5.0 has built it, whose generated names have no reserved prefix.
     """
-    text = _ADDED_STATEMENTS.sub(b"", adapted)
+    text = _ADDED_STATEMENTS.sub(b"", STAR_IMPORT_GUARD.sub(b"", adapted))
     with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
         for _ in range(_MAX_NESTING):  # each pass restores the outermost of nested expressions
             parts, position = [], 0

@@ -18,8 +18,6 @@ from agentworld_sandbox.script_imports import MODULE_ALIASES, find_defined_names
 from agentworld_sandbox.script_types import walk_evaluated
 from agentworld_sandbox.source_edits import Edits
 
-NEWER_API_NAMES = ("choice", "gauss", "randint", "random", "sample", "sha256", "shuffle", "uniform", "view")
-"""The same as ``agentworld.star_import.NEWER_API_NAMES``, which this package cannot import."""
 _NAMES_IN_TYPING_STUB = frozenset({"Generic", "Protocol", "TYPE_CHECKING", "TypedDict", "cast"})
 
 
@@ -74,19 +72,10 @@ def _find_sorted_arguments(tree: ast.Module) -> Iterator[ast.expr]:
 
 
 def _rewrite_import(edits: Edits, node: ast.ImportFrom) -> None:
-    """Give one of our modules its flat name, or make ``from agentworld import *`` keep the script's own names.
-
-    ``agentworld.star_import`` explains the second case.
-    """
-    if node.level:
-        return
-    if node.module in MODULE_ALIASES:
+    """Give one of our modules its flat name."""
+    if not node.level and node.module in MODULE_ALIASES:
         module_offset = edits.find_after(edits.start(node), node.module.encode())
         edits.insert(module_offset, MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
-    elif node.module == "agentworld" and node.names[0].name == "*":
-        own_names = f"{{name: globals()[name] for name in {NEWER_API_NAMES!r} if name in globals()}}"
-        edits.insert(edits.start(node), f"_own_names_of_script = {own_names}; ".encode())
-        edits.insert_closing(edits.end(node), b"; globals().update(_own_names_of_script)")
 
 
 def _rewrite_star_import(edits: Edits, node: ast.ImportFrom, namespace: Namespace) -> None:

@@ -21,7 +21,6 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.types import ToolListChangedNotification
 
 from agentworld_client.agent import connect
-from agentworld_client.util.files import user_data_dir
 from tests.integration.test_dev_command import session
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, world
 from tests.waiting import until
@@ -192,7 +191,6 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
         async with mcp_process(*words, "-a", "newcomer") as process, aiohttp.ClientSession() as http:
             restarted = await first_line(process)
             assert restarted["tokens"].items() > served["tokens"].items()
-            assert [path.name.partition("-")[0] for path in user_data_dir().glob(".mcp-secrets/*")] == ["newcomer"]
             renewed = json.loads((await run_cli("mcp", "-a", "ada", "--renew", "-o", "json")).stdout)
             async with http.post(restarted["url"], json={}, headers={"Authorization": f"Bearer {token}"}) as answer:
                 assert answer.status == 401

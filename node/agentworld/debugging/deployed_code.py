@@ -13,7 +13,7 @@ from agentworld.values import alone
 from agentworld_client.overrides import hash_value, order_sources
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import script_id
-from agentworld_core.world.modules.generated_names import with_earlier_names
+from agentworld_core.world.modules.generated_names import comparable_source
 
 
 def has_source(deployed: bytes, code: ScriptSource) -> bool:
@@ -22,8 +22,8 @@ def has_source(deployed: bytes, code: ScriptSource) -> bool:
 
     with alone:
         files = collect_files(script_id(code.path.stem), code.path.name, code.source, code.imports, native=True)
-    recorded = {path: with_earlier_names(file.text) for path, file in read_files(deployed).items()}
-    return recorded == {path: with_earlier_names(text) for path, name, text in files if not name.startswith("<")}
+    recorded = {path: comparable_source(file.text) for path, file in read_files(deployed).items()}
+    return recorded == {path: comparable_source(text) for path, name, text in files if not name.startswith("<")}
 
 
 def is_copy(code: bytes, module_id: str, *, deployed: bytes, deployed_id: str) -> bool:
@@ -40,7 +40,7 @@ def is_copy(code: bytes, module_id: str, *, deployed: bytes, deployed_id: str) -
 
 def _read_script(code: bytes, module_id: str) -> bytes:
     file = read_files(code).get(f"{module_id}.py")
-    return with_earlier_names(file.text) if file else b""
+    return comparable_source(file.text) if file else b""
 
 
 def _merge_values(path: Path, sources: Iterable[bytes]) -> dict[str, object]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from agentworld.embedded_source import read_files
 from agentworld_core.world.modules.apply import STEP_BEAT
-from agentworld_core.world.modules.generated_names import with_earlier_names
+from agentworld_core.world.modules.generated_names import comparable_source
 
 _BLOCKS = ("body", "orelse", "finalbody", "handlers")
 
@@ -82,7 +82,7 @@ def _read_functions(code: bytes) -> dict[tuple[str, str], list[Statement]]:
     functions = defaultdict(list)
     for index, (name, text) in enumerate(read_files(code).values() if code else ()):
         with suppress(SyntaxError, ValueError, RecursionError):  # such a file counts as edited
-            for statement in _flatten(ast.parse(with_earlier_names(text)), name, function="", prefix="", depth=0):
+            for statement in _flatten(ast.parse(comparable_source(text)), name, function="", prefix="", depth=0):
                 functions[name if index else "", statement.function].append(statement)  # a script may be renamed
     return functions
 

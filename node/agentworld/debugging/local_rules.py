@@ -20,7 +20,7 @@ from agentworld_core.messages import GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.genesis_modules import install_modules, with_new_version
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
-from agentworld_core.world.modules.provenance import release_of
+from agentworld_core.world.modules.provenance import is_built_differently, release_of
 from agentworld_core.world.modules.sandbox import sections_of
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 from agentworld_core.world.state import StateDraft
@@ -135,7 +135,7 @@ def _compare(path: Path, code: LoadedModule, tree: Tree, *, keep: Collection[str
     module, _ = build_quietly(script, native=True)
     manifest = manifest_of(module, "modules")
     if content_id(module.code) == old["wasm_hash"] or has_source(deployed, script):
-        if not rebuilds or release_of(deployed) == release_of(module.code):
+        if not rebuilds or not is_built_differently(deployed):
             return Replacement(describe(status="deployed"), old_module, script, old_module, notes)
         manifest["limits"] |= old.get("limits", {})
         notes += (f"release {release_of(deployed)} has built the deployed module, so {path.name} was built again",)

@@ -13,7 +13,7 @@ from typing import Any
 from agentworld.studies.design import Design
 from agentworld.studies.interrupts import run_blocking
 from agentworld.studies.journal import Record, copy_rounds, read_record
-from agentworld.studies.models import MAX_ANSWER_SECONDS, name_of
+from agentworld.studies.models import name_of
 from agentworld.studies.openai_model import OpenAIModel
 from agentworld.studies.runner import CONCURRENCY, Limits, Models, assign_models, rerun_study, run_study
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -121,7 +121,7 @@ def _build_parser(*, needs_api: bool) -> argparse.ArgumentParser:
             # The URL is never taken from the record, or a shared directory could send the key to any address.
             add("--url", required=True, help="the address of an OpenAI-compatible API; set MODEL_API_KEY for its key")
             add("--model", required=name == "run", help="the name of the model")
-            add("--timeout", type=_parse_timeout, help="the seconds after which a request is sent again (up to 3600)")
+            add("--timeout", type=_positive, help="the seconds after which a request is sent again (up to 3600)")
         add("--seed", type=int, help="for the world, the order of turns and the model")
         add("--rounds", type=_positive, help="the number of rounds, including the recorded ones")
         add("--temperature", type=float, help="the model's sampling temperature")
@@ -133,10 +133,6 @@ def _build_parser(*, needs_api: bool) -> argparse.ArgumentParser:
         lose = "in these rounds, record a turn as lost if the API rejects its prompt"
         add("--lose-rounds", type=_positive, nargs="+", default=[], metavar="ROUND", help=lose)
     return parser
-
-
-def _parse_timeout(text: str) -> int:
-    return min(_positive(text), MAX_ANSWER_SECONDS)  # the script of release 0.3.0 had no upper limit
 
 
 def _positive(text: str) -> int:

@@ -12,7 +12,7 @@ from agentworld_client.audit.archive import ArchiveSource
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.world.modules.apply import read_artifact
-from agentworld_core.world.modules.provenance import CURRENT_RELEASE, have_same_source, release_of
+from agentworld_core.world.modules.provenance import have_same_source, is_built_differently
 from agentworld_core.world.modules.state_records import ArtifactRecord
 from agentworld_core.world.state import StateDraft
 
@@ -30,11 +30,11 @@ async def read_recorded_builds(directory: Path, display: Display) -> tuple[bytes
     with untracked():  # the user may delete a former result, which must not make a sweep repeat its run
         for kept in list_former_results(directory):
             try:
-                former += filter(_is_of_other_release, await _read_modules(kept))
+                former += filter(is_built_differently, await _read_modules(kept))
             except AgentWorldError as error:
                 display.show_notice(f"{kept}: its rules cannot be reused, because {ARCHIVE} is unreadable: {error}")
     missing = [code for code in former if not any(have_same_source(code, other) for other in own)]
-    return (*filter(_is_of_other_release, own), *missing)
+    return (*filter(is_built_differently, own), *missing)
 
 
 async def _read_modules(directory: Path) -> list[bytes]:
@@ -47,7 +47,3 @@ async def _read_modules(directory: Path) -> list[bytes]:
     names = [key.removeprefix(prefix).decode() for key, _ in tree.items(prefix)]
     codes = [read_artifact(draft, name) for name in names if "/" not in name]  # the others name pieces
     return [code for code in codes if code]
-
-
-def _is_of_other_release(code: bytes) -> bool:
-    return release_of(code) not in ("", CURRENT_RELEASE)

@@ -220,7 +220,7 @@ def _fork_answer(
             "state_root": chain.state_root,
         },
         "modules": modules,
-        **({"lowered_limits": lowered} if lowered else {}),
+        "lowered_limits": lowered,
         "data": str(world_dir),
     }
     return Answer(document | warning, print_text)

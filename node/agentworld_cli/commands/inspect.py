@@ -84,7 +84,7 @@ async def block(
         print_rows(["Action", "Actor", "Kind", "Nonce", "Payload"], _select_columns(actions, *action))
         votes = document["certificate"]["votes"]
         print_rows(["Voter", "Key ID"], _select_columns(votes, "validator_id", "key_id"))
-        if engine := document.get("archive_engine"):
+        if engine := document["archive_engine"]:
             print_line(f"the archive was exported with {engine} (not signed)")
 
     return _answer_with_proof(document, print_text)

@@ -19,10 +19,9 @@ from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_cli.output import errors, print_rows
 from agentworld_cli.own_agent import require_agent_of_token
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.agent_keys import seed_file
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.token_directory import TokenDirectory
-from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+from agentworld_client.mcp.tokens import current_token, renew_token
 from agentworld_client.player import identify_world
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.util.extras import need_extra
@@ -163,9 +162,6 @@ async def mcp(
             if listener is None:
                 await _print_renewed_tokens(connected_agents, output)
                 return
-        # With --key or a seed we skip this, because the key may already have a token from an earlier world.
-        elif listener is not None and tokens is None and key is None and seed_file() is None:
-            await asyncio.gather(*map(create_secret_if_new, connected_agents))
         # A stdio client waits for the response to `initialize`, which must not depend on a block being committed.
         server = await stack.enter_async_context(
             serving(

@@ -130,7 +130,7 @@ def build(
             errors.print(f"warning: {warning}", markup=False)
         print_line(f"next: {format_command('module', 'publish', file)}")
 
-    return Answer(summary | ({"warnings": [item.to_json() for item in warnings]} if warnings else {}), print_text)
+    return Answer(summary | {"warnings": [item.to_json() for item in warnings]}, print_text)
 
 
 @command(module_app)
@@ -419,9 +419,7 @@ async def publish(
     document: dict[str, Any] = {"artifact": artifact, "proposal": number}
     if version:
         document["version"] = version
-    if warnings:
-        document["warnings"] = warnings
-    return proposed_answer(document, key, gateway)
+    return proposed_answer(document | {"warnings": warnings}, key, gateway)
 
 
 @command(module_app)

@@ -156,7 +156,7 @@ def find_problems(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterato
     peers = peer_report["peers"]
     connected = [peer for peer in peers if peer["connected"]]
     missing = [_peer_name(peer) for peer in peers if peer["listed"] and not peer["connected"]]
-    unresolved = peer_report.get("unresolved", ())  # Older nodes do not report this field.
+    unresolved = peer_report["unresolved"]
     if unresolved:
         message = f"DNS lookups get no response for {', '.join(unresolved)}"
         yield Finding(
@@ -210,7 +210,7 @@ def _find_status_problems(status: NodeStatus) -> Iterator[Finding]:
 
 def _check_clocks(status: NodeStatus) -> list[Finding]:
     causes = [skew.describe_at(status.node_id) for skew in status.clock_skews]
-    # The clock of a 0.1.0 node is not measured, so its skew shows only in the blocks that it proposes.
+    # Only the clocks of connected peers are measured. The skew of another validator shows in the blocks it proposes.
     if not causes and status.progress is not None and status.progress.state == CLOCKS_DIFFER:
         causes.append(status.progress.message)
     return [Finding(cause, clock_skew.REMEDY) for cause in causes]
@@ -229,10 +229,10 @@ def _peer_name(peer: Mapping[str, Any]) -> str:
 
 
 def _format_figure(peer: Mapping[str, Any], name: str, format_: Callable[[int], str]) -> str | None:
-    """Format a figure of a peer's connection. It is unknown before the first measurement, and on an older node."""
+    """Format a figure of a peer's connection. It is unknown before the first measurement."""
     if not peer["connected"]:
         return None
-    return "unknown" if peer.get(name) is None else format_(peer[name])
+    return "unknown" if peer[name] is None else format_(peer[name])
 
 
 def _format_clock(offset_ms: int | None) -> str | None:

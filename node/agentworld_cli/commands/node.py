@@ -33,7 +33,7 @@ def node(
             "--drain-seconds",
             min=0,
             metavar="SECONDS",
-            envvar=DRAIN_VARIABLE,  # An older node ignores the variable, but would reject the option.
+            envvar=DRAIN_VARIABLE,
             help="Seconds to keep serving after SIGTERM while /readyz returns 503, so that load balancers can"
             " remove the node.",
         ),

@@ -56,7 +56,7 @@ class Origins:
         if active is None:
             return ""
         origin = self._file_of(active["wasm_hash"])
-        if origin is None:  # earlier releases recorded no origins
+        if origin is None:  # the data directory has no record of this build
             modules = await find_other_modules(client, ()) if self._is_own_world else ()
             is_from_dev = any(module.from_dev for module in modules if module.module_id == module_id)
             return "" if is_from_dev else "a manifest or another command"

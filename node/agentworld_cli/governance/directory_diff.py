@@ -9,9 +9,6 @@ from agentworld_core.membership.omitted import allows_omission
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.messages import Directory
 
-# These texts are part of the released JSON output, so only tables can use the current terms.
-_TABLE_TEXTS: dict[str | None, str] = {"rules of actions": "protocol version", "as before": "as in the genesis"}
-
 
 def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, str | None]]:
     """Return the properties that differ between two membership directories, each with its old and new value.
@@ -31,7 +28,7 @@ def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, st
 
 def difference_rows(differences: list[dict[str, str | None]]) -> list[list[str | None]]:
     """Convert the result of ``diff_directories`` to table rows: property, old value and new value."""
-    return [[_TABLE_TEXTS.get(cell, cell) for cell in item.values()] for item in differences]
+    return [[*item.values()] for item in differences]
 
 
 def _flatten(directory: Directory) -> dict[str, str]:
@@ -40,7 +37,7 @@ def _flatten(directory: Directory) -> dict[str, str]:
         "fault model": directory.fault_model,
         "governance threshold": str(directory.governance_threshold),
         "quorum": str(quorum_weight(directory)),
-        "rules of actions": str(directory.rules or "as before"),
+        "protocol version": str(directory.rules or "as in the genesis"),
     }
     for member in directory.members:
         properties[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"

@@ -559,9 +559,9 @@ def logs(
 def _read_members(kubectl: Kubectl) -> list[dict[str, Any]]:
     """Return the Validators, MembershipKeys, WorldModules and AgentKeys of the namespace."""
     kinds = [f"{plural}.agentworld.dev" for plural in ("validators", "membershipkeys", "worldmodules", "agentkeys")]
-    # The CRDs or the user's role may be older than the last two kinds. Any other cause fails the last request too.
+    # The user's role may not include the last two kinds. Any other cause fails the last request too.
     for count in (4, 3):
-        with contextlib.suppress(NotAvailable, Unauthorized):
+        with contextlib.suppress(Unauthorized):
             return list(kubectl.read(",".join(kinds[:count]))["items"])
     return list(kubectl.read(",".join(kinds[:2]))["items"])
 

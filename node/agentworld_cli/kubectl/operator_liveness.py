@@ -47,7 +47,8 @@ def missing_operator_warning(kubectl: Kubectl) -> str:
 def _find_renewed_lease(kubectl: Kubectl) -> tuple[Kubectl, str, dict[str, Any]]:
     """Return the namespace, the name and the spec of the Lease that the namespace's operator renews.
 
-    Release 0.2.0 renews the Lease in the World's namespace. Later operators name another Lease in its annotations.
+    An elected operator names the Lease of its election in the annotations of the namespace's Lease. An operator
+    without an election renews the namespace's Lease itself.
     """
     claim = _read_lease(kubectl, LEASE)
     annotations = claim.get("metadata", {}).get("annotations") or {}

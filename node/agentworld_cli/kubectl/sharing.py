@@ -136,7 +136,7 @@ async def _revoke_tokens(kubectl: Kubectl, world: Mapping[str, Any], agent_ids: 
             raise NotAvailable(f"Secret {secret_name} was replaced during the revocation", remedy="repeat the command")
         record = TokenRevocations.parse(entries.get(RECORD_ENTRY, b""))
         if entry in entries or record is None:
-            return "the operator has not processed it. It must be running, and of release 0.4.0 or later"
+            return "the operator has not processed it. Check that it is running"
         serial = record.serial
         return ""
 

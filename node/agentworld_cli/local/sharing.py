@@ -17,7 +17,7 @@ from agentworld_cli.suggestions import format_command
 from agentworld_cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
 from agentworld_cli.world_view import print_certificate_note, print_links
 from agentworld_client.credentials import Endpoint
-from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.errors import NotAvailable
 from agentworld_supervisor.access_store import read_revocations, read_ticket_key
 from agentworld_supervisor.client import ControlClient
 from agentworld_supervisor.endpoints import find_endpoint
@@ -81,13 +81,7 @@ async def revoke_tokens(world_dir: Path, agent_ids: Sequence[str]) -> int:
     supervisor = ControlClient(running_supervisor(world_dir))
     state = await supervisor.world()
     _require_tickets(state, world_dir, field="--revoke")
-    try:
-        return await supervisor.revoke_tokens(agent_ids)
-    except InvalidField as error:
-        if error.value == "/v1/revoke":
-            remedy = "restart it with `agentworld down` and `agentworld up`, and repeat the command"
-            raise NotAvailable("an earlier release runs this world", field="--revoke", remedy=remedy) from error
-        raise
+    return await supervisor.revoke_tokens(agent_ids)
 
 
 async def confirm_revocation(world_dir: Path, agent_ids: Sequence[str], *, serial: int) -> list[dict[str, Any]]:

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import NamedTuple
 
 from agentworld_client.audit.checkpoint import page_size
-from agentworld_client.errors import GatewayError, VerificationFailed
+from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.query.extent import Progress, find_end, ignore_progress
 from agentworld_client.short_ids import ELLIPSIS, MIN_DIGITS, clean_id, is_id_prefix, only_match, parse_height
@@ -125,12 +125,8 @@ async def _complete_id(source: WorldSource, kind: IdKind, digits: str) -> str | 
         if kind is ACTION:
             return str((await source.receipt(digits)).get("action_id"))
         return block_hash_of((await source.block(digits + ELLIPSIS if digits.isdecimal() else digits)).block)
-    except AgentWorldError as error:
-        # Gateways up to version 0.4.0 refuse a shortened ID, and the gateway of an in-process world does not find it.
-        is_unsupported = error.reason == InvalidField.code if isinstance(error, GatewayError) else is_missing(error)
-        if is_unsupported:
-            return None
-        raise
+    except NotFound:  # the gateway of an in-process world knows only full IDs
+        return None
 
 
 async def _scan(

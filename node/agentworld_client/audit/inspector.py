@@ -80,6 +80,7 @@ class Inspector:
         """Return a verified block with its actions and certificate. ``name`` is a height or a block hash.
 
         For an archive that names the engine of its export, ``archive_engine`` has that name, which is not verified.
+        Otherwise it is empty.
         """
         wanted = await parse_height_or_id(self._source, name, field="id")
         if isinstance(wanted, int):
@@ -87,9 +88,9 @@ class Inspector:
         else:
             block_hash, height = await self._find(BLOCK, wanted)
             bundle = await self._fetch_verified_block(height or 0, block_hash=block_hash)
-        block, engine = bundle.block, archive_engine_of(self._source)
+        block = bundle.block
         return {
-            **({"archive_engine": engine} if engine else {}),
+            "archive_engine": archive_engine_of(self._source),
             "block_hash": block_hash_of(block),
             **document(block),
             "actions": [

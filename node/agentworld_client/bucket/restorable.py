@@ -97,10 +97,7 @@ async def find_newest_height(source: BucketSource, wanted: int | None = None) ->
     else:
         newest = await source.last_height()  # the blocks after `wanted` may be damaged
     if not newest:
-        remedy = (
-            "wait until storage.bucketComplete is true in the World's status. Nodes of older releases do not list"
-            " their blocks in the bucket"
-        )
+        remedy = "wait until storage.bucketComplete is true in the World's status"
         raise NotFound("the bucket does not list any blocks of this world yet", field="bucket", remedy=remedy)
     if wanted is not None and wanted > newest:
         raise NotAvailable(f"the newest block in the bucket is at height {newest}", field="--height", value=wanted)

@@ -130,9 +130,10 @@ class Toolset:
     ) -> tuple[str, dict[str, Any]]:
         """Translate a tool call back to the tool name and the arguments that the world declares.
 
-        Published names can differ from these, because model providers restrict them. Both are accepted, because clients
-        of version 0.1.0 send the declared names. Raises ActionNotTaken for an unknown tool, or for invalid arguments of
-        a built-in tool. The payload of an action is validated later, when it is submitted.
+        Published names can differ from these, because model providers restrict them. Both are accepted, because a
+        model can take a declared name from the rules' documentation, and a recorded study must repeat such a call.
+        Raises ActionNotTaken for an unknown tool, or for invalid arguments of a built-in tool. The payload of an action
+        is validated later, when it is submitted.
         """
         name = self._declared_names.get(tool, tool)
         if name not in self.declared or name in hidden:

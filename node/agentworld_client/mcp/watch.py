@@ -14,7 +14,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable, is_denied
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, SECONDS_PER_CHECK, Player
 from agentworld_client.player_requests import WRONG_KEY
 from agentworld_client.transport import MAX_BACKOFF_SECONDS
-from agentworld_core.errors import AgentWorldError, Unauthenticated, Unsupported, WrongWorld
+from agentworld_core.errors import AgentWorldError, Unauthenticated, WrongWorld
 from agentworld_core.world.state import MAILBOX_EVICTION, ROWS, AgentCount, start_positions
 
 log = logging.getLogger(__name__)
@@ -53,17 +53,8 @@ class WorldWatch:
         await self.register()
 
     async def load(self) -> None:
-        """Load the description and the mailboxes. Call this before ``register``, to which rules may react.
-
-        Raises Unsupported if the gateway's release has no routes for players.
-        """
-        try:
-            await self.refresh()
-        except GatewayError as error:
-            if error.code != "not_found":
-                raise
-            remedy = "upgrade the gateway to 0.2.0 or later, or run `agentworld mcp` from the gateway's release"
-            raise Unsupported("has no routes for players (/v1/player)", field="gateway", remedy=remedy) from None
+        """Load the description and the mailboxes. Call this before ``register``, to which rules may react."""
+        await self.refresh()
         await asyncio.gather(*(player.start_after(self.height) for player in self.players.values()))
 
     async def register(self) -> None:

@@ -6,10 +6,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol, runtime_checkable
 
-from agentworld_client.errors import GatewayError
+from agentworld_client.errors import GatewayError, nonsense
 from agentworld_client.events import EventFilter
 from agentworld_client.source import WorldSource, read_latest_height
-from agentworld_client.status import SYNCING
 from agentworld_core.access import PLAYER_ROLE
 from agentworld_core.backoff import Backoff
 from agentworld_core.dataclass import dataclass
@@ -118,10 +117,15 @@ async def _read_position(client: Gateway) -> _Position:
             if error.reason != PLAYER_ROLE:
                 raise
         else:
-            sync, height = status.get("sync", {}), status["head"]["height"]
-            known_height = sync.get("network_height", height)
-            # Gateways before 0.5.0 have no field `behind`.
-            is_behind = known_height > height or sync.get("behind", sync.get("state") == SYNCING)
-            return _Position(height, known_height, (sync.get("reason") or "it is catching up") if is_behind else "")
+            return _parse_position(status)
     world = await client.player_world()
     return _Position(world["height"], world["height"], "it is catching up" if world.get("behind") else "")
+
+
+def _parse_position(status: dict[str, Any]) -> _Position:
+    """Raise GatewayError unless a status says whether the node is behind. A part must never pass for the whole."""
+    match status:
+        case {"head": {"height": int(height)}, "sync": {"network_height": int(known), "behind": bool(behind)} as sync}:
+            is_behind = behind or known > height
+            return _Position(height, known, (sync.get("reason") or "it is catching up") if is_behind else "")
+    raise nonsense("/v1/status", "expected head.height, sync.network_height and sync.behind")

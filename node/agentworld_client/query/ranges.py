@@ -169,7 +169,7 @@ class RangeFinder:
         for bound in (start, to):
             if isinstance(bound, Moment) and bound.note:
                 log.warning("%s", bound.note)
-        if isinstance(start, Moment):  # released programs can pass two heights in any order, and get a warning
+        if isinstance(start, Moment):  # heights may be reversed: a program that polls starts after the latest block
             check_order(start, to, (self._start_name, self._to_name))
 
     async def _find_first_after(self, time_ms: int, *, name: str = "") -> int:

@@ -15,7 +15,8 @@ import pandas as pd
 import pytest
 
 from agentworld.initial_rows import encode_tables
-from agentworld.parameters import literal_values, with_parameters
+from agentworld.modules import ScriptSource
+from agentworld.parameters import literal_values, set_parameters
 from agentworld.world import World
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
@@ -29,7 +30,8 @@ def stored(table):
 
 
 def as_parameter(value, declaration=" = None"):
-    return literal_values(Path("m.py"), with_parameters(Path("m.py"), f"X{declaration}".encode(), {"X": value}))["X"]
+    code = set_parameters(ScriptSource(Path("m.py"), f"X{declaration}".encode(), {}), {"X": value})
+    return literal_values(code.path, code.source)["X"]
 
 
 @pytest.fixture(scope="module")

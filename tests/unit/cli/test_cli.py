@@ -424,7 +424,8 @@ class TestReadCommands:
         text_snapshot: SnapshotAssertion,
     ) -> None:
         disable_retries(monkeypatch)
-        answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
+        status = {"head": {"height": 3}, "sync": {"network_height": 3, "behind": False}}
+        answers = web.json_response(status), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 99, "--gateway", gateway.url)
         notice = result.stderr.splitlines()[0]
@@ -440,7 +441,8 @@ class TestReadCommands:
         text_snapshot: SnapshotAssertion,
     ) -> None:
         disable_retries(monkeypatch)
-        answers = web.json_response({"head": {"height": 3}}), web.Response(body=b"")
+        status = {"head": {"height": 3}, "sync": {"network_height": 3, "behind": False}}
+        answers = web.json_response(status), web.Response(body=b"")
         with background_gateway(background, *answers, worlds=[encode(material.genesis)]) as gateway:
             result = invoke("follow", "--from", 2, "--gateway", gateway.url)
         assert (result.exit_code, gateway.url in result.stderr) == (NO_ANSWER, True)

@@ -15,7 +15,7 @@ class ScriptedGateway:
     """Serves the given responses in order, and repeats the last one indefinitely.
 
     ``worlds`` is a list of encoded genesis documents. If it is given, requests for the genesis are served from it in
-    the same way, and are not recorded. Like an older gateway, it has no WebSocket, and only counts the handshakes.
+    the same way, and are not recorded. Like some proxies, it has no WebSocket, and only counts the handshakes.
     """
 
     def __init__(self, *answers: web.Response | Answer, worlds: Sequence[bytes] = ()):

@@ -8,7 +8,6 @@ import pytest
 
 from agentworld_client.audit.checkpoint import fetch_directories
 from agentworld_client.audit.history import walk
-from agentworld_client.errors import GatewayError
 from agentworld_client.fetch_ahead import MAX_BATCH_BYTES, fetch_ahead
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotFound
@@ -60,15 +59,14 @@ async def test_journals_and_directories_need_one_round_trip_each():
     assert (len(await fetch_directories(source, 3)), source.directory.round_trips) == (2, 1)
 
 
-async def test_state_is_listed_in_large_pages_unless_the_gateway_refuses_them():
+async def test_state_is_listed_in_large_pages():
     paths = []
 
-    class FirstRelease(GatewayClient):
+    class Gateway(GatewayClient):
         async def _json(self, path):
             paths.append(path)
-            if not path.endswith("limit=256"):
-                raise GatewayError({"code": "invalid_field", "message": "is too high", "field": "limit"}, status=400)
             return {"entries": [{"key": "a"}], "next": None}
 
-    assert await FirstRelease("http://127.0.0.1:1").state_entries("") == [{"key": "a"}]
-    assert [path.rpartition("=")[2] for path in paths] == ["4096", "256"]
+    for most in (None, 3):
+        assert await Gateway("http://127.0.0.1:1").state_entries("", most=most) == [{"key": "a"}]
+    assert [path.rpartition("=")[2] for path in paths] == ["4096", "3"]

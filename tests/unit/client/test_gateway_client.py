@@ -13,6 +13,7 @@ from aiohttp import web
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import submit as submit_module
+from agentworld_client.audit import id_search
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
@@ -53,7 +54,7 @@ class TestRetries:
 
     @pytest.mark.parametrize("is_stalled", [False, True])
     async def test_a_starting_node_counts_as_unreachable(self, is_stalled: bool) -> None:
-        """Version 0.1.0 refused connections while it started, so programs catch GatewayUnreachable for that."""
+        """A program needs only one handler for a node that is down and for one that is not ready yet."""
         startup = Startup("copying blobs, 40%", is_stalled=is_stalled)
         answers = [web.json_response({"error": startup.to_error().as_dict()}, status=503) for _ in range(2)]
         async with scripted(*answers, OK) as gateway, GatewayClient(gateway.url, patience=0) as client:
@@ -183,6 +184,32 @@ class TestResponses:
 
     async def test_head_is_none_before_the_first_block(self) -> None:
         assert await self.ask(refusal(404, "not_found", retryable=False), "head") is None
+
+    @pytest.mark.parametrize("call", [("drafts",), ("snapshot_before", 5)])
+    async def test_a_missing_route_is_an_error_and_not_an_answer(self, call: tuple[Any, ...]) -> None:
+        with pytest.raises(GatewayError) as caught:
+            await self.ask(refusal(404, "not_found", retryable=False), *call)
+        assert caught.value.code == "not_found"
+
+    @pytest.mark.parametrize(
+        ("field", "read"),
+        [
+            ("limit", lambda client: client.state_entries("")),
+            ("row", lambda client: client._list_events(EventFilter(row="town/players/ada"), 1, 2)),
+            ("to", lambda client: anext(client.events(1, to=2))),
+            ("id", lambda client: id_search._complete_id(client, id_search.ACTION, "abcdef12")),
+        ],
+    )
+    async def test_a_refused_parameter_is_not_left_out_in_a_second_request(self, field: str, read: Any) -> None:
+        error = {"code": "invalid_field", "reason": "invalid_field", "message": "is refused", "field": field}
+        answer = web.json_response({"error": error}, status=400)
+        async with (
+            scripted(answer, worlds=[encode(Chain().genesis)]) as gateway,
+            GatewayClient(gateway.url, patience=0) as client,
+        ):
+            with pytest.raises(GatewayError, match=f"{field}: is refused"):
+                await read(client)
+        assert len(gateway.requests) == 1
 
     async def test_missing_state_key_returns_found_false(self) -> None:
         answer = await self.ask(refusal(404, "not_found", retryable=False), "state", "agent/eve")
@@ -352,19 +379,16 @@ class TestEvents:
             events = [{"event_id": 1, "tick": 1, "kind": kind, "payload": {}, "caused_by": ""} for kind in kinds]
             return f"id: {height}\nevent: block\ndata: {json.dumps({'height': height, 'events': events})}\n\n".encode()
 
-        knows_none = web.json_response(
-            {"error": {"code": "x", "message": "x", "retryable": False, "field": "kind", "remedy": ""}}, status=400
-        )
         first = web.Response(body=block(5, "a.b") + b": alive\nid: 9\n\n")
         all_of_them = web.Response(body=block(10, "c") + block(11, "a.b", "c"))
         async with (
-            scripted(first, knows_none, all_of_them, worlds=WORLD) as gateway,
+            scripted(first, all_of_them, worlds=WORLD) as gateway,
             GatewayClient(gateway.url) as client,
         ):
             found = client.events(3, wanted=EventFilter(("a.*",)))
             blocks = [await anext(found), await anext(found)]
         assert [(item["height"], len(item["events"])) for item in blocks] == [(5, 1), (11, 1)]
-        paths = ["/v1/events?from=3&kind=a.*", "/v1/events?from=10&kind=a.*", "/v1/events?from=10"]
+        paths = ["/v1/events?from=3&kind=a.*", "/v1/events?from=10&kind=a.*"]
         assert [path for _, path, _ in gateway.requests] == paths
 
     async def test_stream_gives_up_after_its_own_timeout(self) -> None:

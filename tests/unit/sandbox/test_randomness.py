@@ -15,7 +15,6 @@ import pytest
 import agentworld
 from agentworld import Script
 from agentworld.native import NativeScript, running
-from agentworld.star_import import NEWER_API_NAMES
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_core.codec import decode_value, encode_value
@@ -238,35 +237,16 @@ def test_importing_a_standard_module_names_the_replacement(module, hint):
         scripts.build_script("x.py", f"import {module}\n".encode())
 
 
-OWN_FUNCTIONS = "".join(f"def {name}(*args):\n    return lambda *_: 'own'\n" for name in NEWER_API_NAMES)
-USE = f"""
-@view()
-def decorated():
-    pass
-
-@on("x.run")
-def run(state, action):
-    return [function()() for function in ({", ".join(NEWER_API_NAMES)})]
-"""
+OWN_CHOICE, STAR_IMPORT = "def choice(items):\n    return 'own'\n", "from agentworld import *\n"
 
 
-@pytest.mark.parametrize(
-    "head",
-    [
-        "from agentworld import *\n" + OWN_FUNCTIONS,
-        OWN_FUNCTIONS + "from agentworld import *\n",
-        "from own_helpers import *\nfrom agentworld import *\n",
-        "from agentworld import *\nfrom own_helpers import *\n",
-    ],
-    ids=["defined below", "defined above", "imported above", "imported below"],
-)
-def test_a_star_import_leaves_a_scripts_own_functions_alone(tmp_path, head):
-    (tmp_path / "own_helpers.py").write_text(OWN_FUNCTIONS)
-    (tmp_path / "x.py").write_text(head + USE)
-    assert BothInterpreters(tmp_path / "x.py").run({}) == ["own"] * len(NEWER_API_NAMES)
+@pytest.mark.parametrize(("head", "result"), [(STAR_IMPORT + OWN_CHOICE, "own"), (OWN_CHOICE + STAR_IMPORT, "drawn")])
+def test_the_later_of_a_definition_and_a_star_import_wins(tmp_path, head, result):
+    (tmp_path / "x.py").write_text(head + "@on('x.run')\ndef run(state, action):\n    return choice(['drawn'])\n")
+    assert BothInterpreters(tmp_path / "x.py").run({}) == result
 
 
-def test_a_star_import_provides_the_newer_names_to_other_scripts(tmp_path):
+def test_a_star_import_provides_the_random_functions(tmp_path):
     path = tmp_path / "x.py"
     path.write_text(
         "from agentworld import *\n@on('x.run')\ndef run(state, action):\n    return choice([sha256('')])\n"

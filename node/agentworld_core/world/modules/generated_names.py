@@ -12,6 +12,8 @@ _EARLIER_NAMES = {
     **dict.fromkeys(("f", "r", "s"), ""),  # they take the text of a field in an f-string early
 }
 """Each name without the prefix, and what releases up to 0.5.0 wrote in its place."""
+STAR_IMPORT_GUARD = re.compile(rb"_own_names_of_script = \{[^}\n]*\}; |; globals\(\)\.update\(_own_names_of_script\)")
+"""The statements around ``from agentworld import *`` in the modules that releases up to 0.6.0 have built."""
 _GENERATED = re.compile(f"{RESERVED_PREFIX}({'|'.join(_EARLIER_NAMES)})\\b".encode())
 
 
@@ -30,3 +32,8 @@ def earlier_name(name: str) -> str:
 def with_earlier_names(text: bytes) -> bytes:
     """Return a built source as releases up to 0.5.0 would have built it, so that the two can be compared."""
     return _GENERATED.sub(lambda match: _EARLIER_NAMES[match[1].decode()].encode(), text)
+
+
+def comparable_source(text: bytes) -> bytes:
+    """Return a built source in a form that does not depend on the release that has built it."""
+    return with_earlier_names(STAR_IMPORT_GUARD.sub(b"", text))

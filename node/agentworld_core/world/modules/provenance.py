@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.generated_names import with_earlier_names
+from agentworld_core.world.modules.generated_names import STAR_IMPORT_GUARD, comparable_source
 from agentworld_core.world.modules.manifest import FLOATS_EXPORT
 from agentworld_core.world.modules.sandbox import InvalidModule, sections_of
 
@@ -52,6 +52,12 @@ def release_of(code: bytes) -> str:
     if release := _RELEASES.get(interpreter_fingerprint(code)):
         return release
     return UNKNOWN_RELEASE if FLOATS_EXPORT.encode() in code else "0.1.0"
+
+
+def is_built_differently(code: bytes) -> bool:
+    """Return whether a module was built from Python, and this release would build other code from its source."""
+    release = release_of(code)
+    return bool(release) and (release != CURRENT_RELEASE or STAR_IMPORT_GUARD.search(code) is not None)
 
 
 def interpreter_fingerprint(code: bytes) -> str:
@@ -104,7 +110,7 @@ def _read_files(code: bytes) -> dict[bytes, bytes]:
         if files and name != path:
             break
         # Release 0.3.0 has started to append a statement to some scripts.
-        files[name] = with_earlier_names(text.partition(_PUBLIC_FIELDS)[0])
+        files[name] = comparable_source(text.partition(_PUBLIC_FIELDS)[0])
     return files
 
 

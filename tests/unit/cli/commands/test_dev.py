@@ -135,7 +135,7 @@ async def test_dev_replaces_and_prunes_only_its_own_modules_in_a_world_that_was_
         chosen = await choose(file)
         assert (chosen.gateway, owner in chosen.notice) == (None, True)
     assert [await recorded.may_remove(client, "lake", [file]) for file in (pond, elsewhere)] == [True, False]
-    # In its own world, `dev` also replaces the modules that an earlier release of `dev` has deployed, but no others.
+    # In its own world, `dev` also replaces the modules that it has deployed without a record, but no others.
     own = origins.Origins(tmp_path, DEFAULT, is_own_world=True)
     for from_dev, owner in ((True, ""), (False, "a manifest or another command")):
         module = SimpleNamespace(module_id="pond", from_dev=from_dev)

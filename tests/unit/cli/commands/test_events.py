@@ -14,7 +14,6 @@ from agentworld.history import read_history
 from agentworld.world import BEGINNING_MS, World
 from agentworld_cli import history_options
 from agentworld_client.audit import event_pages
-from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField, NotAvailable
 from tests import readme
@@ -231,14 +230,6 @@ def test_a_running_world_agrees_with_its_copies_and_shows_what_a_rollback_restor
     assert f"the latest height is {node.ledger.height}" in invoke("events", "--to", 500).stderr
     assert "add --from" in invoke("follow", "--to", 1).stderr
 
-    request_json = GatewayClient._json
-
-    async def without_rows(client, path, **options):
-        if "&row=" in path:
-            raise GatewayError({"code": "invalid_field", "field": "row"}, status=400)
-        return await request_json(client, path, **options)
-
-    monkeypatch.setattr(GatewayClient, "_json", without_rows)  # as a gateway of 0.4.0 answers
     assert [*read_history(url, table="accounts")] == changes
 
     monkeypatch.setattr(GatewayClient, "is_stalled", True)

@@ -24,7 +24,7 @@ def peer(name: str, **changes: Any) -> dict[str, Any]:
 
 def document(*peers: dict[str, Any], heard_by: int | None = 1, inbound: int = 0) -> dict[str, Any]:
     dropped = {"outbound": 0, "gossip": 0, "inbound": inbound}
-    return {"peers": peers, "discovery": {"heard_by": heard_by}, "messages": 1000, "dropped": dropped}
+    return {"peers": peers, "unresolved": [], "discovery": {"heard_by": heard_by}, "messages": 1000, "dropped": dropped}
 
 
 BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}

@@ -135,7 +135,7 @@ def test_module_is_published_called_upgraded_and_rolled_back(
     del newer["wasm_hash"]
     (tmp_path / "newer.json").write_text(json.dumps(newer))
     upgrade = done("module", "publish", COUNTER, "--manifest", tmp_path / "newer.json", *gov)
-    assert upgrade == {"artifact": published["artifact"], "proposal": 2}
+    assert upgrade == {"artifact": published["artifact"], "proposal": 2, "warnings": []}
     approve_and_apply(2, gov)
     assert done("module", "show", "counter")["manifest"]["version"] == "1.1.0"
     assert invoke("submit", *ada, "counter.add", '{"by": 1}').exit_code == 0

@@ -150,7 +150,7 @@ async def test_status_combines_the_operator_status_and_a_node_status(
 
 
 @pytest.mark.slow
-async def test_status_shows_modules_and_agent_keys_and_works_without_their_crds(cluster: Cluster) -> None:
+async def test_status_shows_modules_and_agent_keys_and_works_without_access_to_them(cluster: Cluster) -> None:
     status = module_status(Blocked("BuildFailed", "town.py:3", stalled=True), generation=1, previous={}, now_ms=0)
     common = {"kind": "WorldModule", "spec": {"world": "aurora"}, "status": status}
     modules = [{**common, "metadata": {"name": f"m{number}", "generation": number}} for number in (1, 2)]
@@ -160,11 +160,11 @@ async def test_status_shows_modules_and_agent_keys_and_works_without_their_crds(
     shown = (await asyncio.to_thread(cluster.invoke, "status")).stdout
     assert "BuildFailed: AgentKey m1" in shown
     assert "Deploying: AgentKey m2" in shown
-    cluster.says["refuses"] = {"agentkeys.agentworld.dev": "error: the server doesn't have a resource type"}
+    cluster.says["refuses"] = {"agentkeys.agentworld.dev": "Error from server (Forbidden): agentkeys is forbidden"}
     shown = (await asyncio.to_thread(cluster.invoke, "status")).stdout
     assert "BuildFailed: WorldModule m1: town.py:3" in shown
     assert "Deploying: WorldModule m2" in shown
-    cluster.says["refuses"] |= {"worldmodules.agentworld.dev": "error: the server doesn't have a resource type"}
+    cluster.says["refuses"] |= {"worldmodules.agentworld.dev": "Error from server (Forbidden): it is forbidden"}
     assert "World aurora: ready" in (await asyncio.to_thread(cluster.invoke, "status")).stdout
 
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from agentworld_client.audit.id_search import ACTION, BLOCK, Found, IdKind, find_id, parse_height_or_id
+from agentworld_client.audit.id_search import ACTION, Found, IdKind, find_id, parse_height_or_id
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.short_ids import AmbiguousId, NotIndexed
@@ -70,13 +70,6 @@ async def test_blocks_that_were_not_searched_are_named(chain: Chain, caplog: pyt
     assert caught.value.reason == "not_indexed"
     assert await find_id(PrunedSource(chain), TWIN, "abcdef01") == Found(TWINS[8], 8)
     assert "lacks the blocks 1 to 3" in caplog.text
-
-
-async def test_a_gateway_that_knows_only_full_ids_is_scanned(chain: Chain) -> None:
-    action_id, block_hash = chain.bundles[0].batch.actions[0].action_id, chain.state.block_hash
-    with gateway_that_answers(ChainSource(chain), InvalidField("is not a content id")) as client:
-        assert await find_id(client, ACTION, action_id[:8]) == Found(action_id, 1)
-        assert await find_id(client, BLOCK, block_hash[:8]) == Found(block_hash, 8)
 
 
 async def test_the_blocks_before_a_gateways_index_are_scanned(chain: Chain) -> None:

@@ -284,29 +284,33 @@ async def test_http_answers_follow_the_rules_for_bearer_tokens():
                 assert denial.headers["WWW-Authenticate"] == challenge
 
 
-async def test_legacy_token_works_until_renewal_and_is_then_rejected_in_forks_too(tmp_path, monkeypatch):
-    from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+async def test_a_token_is_valid_in_one_world_until_it_is_renewed(tmp_path, monkeypatch):
+    from agentworld_client.mcp.tokens import current_token, renew_token
 
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     world = World()
+    async with over_http(world.fork("early")) as (server, request, _):
+        of_fork = server.tokens["ada"]
     async with over_http(world) as (server, request, ada):
-        await create_secret_if_new(ada)
-        released = f"ada.{content_id(b'mcp/ada/' + ada.agent.signer.pem())[:40]}"
-        status, session = await request(released)
-        assert (status, server.tokens["ada"]) == (200, released)
+        first, material = server.tokens["ada"], b"mcp/ada/" + ada.agent.signer.pem()
+        status, session = await request(first)
+        of_key_alone = f"ada.{content_id(material)[:40]}"
+        assert (status, (await request(of_fork))[0], (await request(of_key_alone))[0]) == (200, 401, 401)
+        material += server._watch.key_scope.encode()
         renew_token(ada)
         renewed = current_token(ada, server._watch.key_scope)
-        assert [(await request(token))[0] for token in (released, renewed, server.tokens["bob"])] == [401, 200, 200]
+        assert [(await request(token))[0] for token in (first, renewed, server.tokens["bob"])] == [401, 200, 200]
         assert (await request(renewed, "DELETE", session))[0] == 404
     async with over_http(world.fork("other")) as (server, request, _):
-        assert [(await request(token))[0] for token in (released, renewed, server.tokens["ada"])] == [401, 401, 200]
+        assert [(await request(token))[0] for token in (first, renewed, server.tokens["ada"])] == [401, 401, 200]
     async with over_http(world) as (server, request, _):
         assert server.tokens["ada"] == renewed
         (secret,) = tmp_path.glob("agentworld/.mcp-secrets/*")
         assert secret.stat().st_mode & 0o777 == 0o600
+        assert renewed == f"ada.{content_id(material + secret.read_bytes())[:40]}", "stored secrets keep their tokens"
         secret.unlink()
         secret.mkdir()  # unreadable, also for root
-        assert [(await request(token))[0] for token in (released, renewed)] == [401, 401]
+        assert [(await request(token))[0] for token in (first, renewed)] == [401, 401]
 
 
 @pytest.mark.parametrize("port", [True, -1, "8000"])

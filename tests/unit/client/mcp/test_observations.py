@@ -13,12 +13,11 @@ from agentworld.gateway import MemoryGateway
 from agentworld.world import World
 from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError
-from agentworld_client.mcp.legacy import Watch
 from agentworld_client.mcp.player import Player
 from agentworld_client.mcp.unread import BUFFERED_EVENTS, PAGE_EVENTS
 from agentworld_client.mcp.watch import WorldWatch
 from agentworld_client.rule_failures import RuleFailedWarning
-from agentworld_core.errors import InvalidField, Unsupported, WrongWorld
+from agentworld_core.errors import InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api.player_reads import HistoryPruned
@@ -393,15 +392,15 @@ async def test_a_bad_selection_is_refused_before_an_agent_is_registered(create_w
     assert world.height == 0
 
 
-async def test_a_gateway_without_routes_for_players_is_explained(monkeypatch, text_snapshot):
+async def test_a_gateway_without_routes_for_players_is_refused(monkeypatch):
     async def unknown_route(*_, **__):
         raise GatewayError({"code": "not_found", "field": "path"}, status=404)
 
     monkeypatch.setattr(MemoryGateway, "player_world", unknown_route)
-    with pytest.raises(Unsupported) as caught:
+    with pytest.raises(GatewayError) as caught:
         async with playing(World()):
             pass
-    assert str(caught.value) == text_snapshot
+    assert (caught.value.code, caught.value.field) == ("not_found", "path")
 
 
 async def test_following_ends_if_the_gateway_serves_another_world():
@@ -426,16 +425,3 @@ async def test_a_transcript_of_the_first_release_is_verified_and_continued(tmp_p
         pass
     assert (await checked(world, path))["lines"] == 2
     assert json.loads(path.read_text().splitlines()[1])["genesis_hash"] == header["genesis_hash"]
-
-
-async def test_the_released_watch_still_keeps_a_copy_of_the_world(create_world):
-    world = create_world()
-    async with world.connect(agent="ada") as ada:
-        await (watch := Watch([ada])).start()
-        following = asyncio.create_task(watch.follow(lambda: asyncio.sleep(0)))
-        world.agent("bob").act("commons.note", key="k", text="new")
-        world.agent("bob").act("commons.say", text="hi")
-        await watch.until(lambda: bool(watch.emitted), PATIENCE)
-        following.cancel()
-    assert (watch.places, watch.states["commons"]["k"]) == ({"ada": [0, 0], "bob": [2, 0]}, "new")
-    assert watch.tables()["commons.logs"] == "row/commons/logs/"

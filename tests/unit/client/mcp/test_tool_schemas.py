@@ -88,7 +88,7 @@ def test_every_declarable_schema_is_portable_and_carries_every_valid_payload(see
         Draft202012Validator.check_schema(portable.published)
         payload = {name: value_for(rng, field) for name, field in declared["properties"].items()}
         assert not refusal("kind", declared, payload)
-        assert same(portable.decode(payload), payload), "a call written for 0.1.0 keeps its meaning"
+        assert same(portable.decode(payload), payload), "a call with the declared names keeps its meaning"
 
         arguments = {}
         for (name, field), value in zip(portable.published["properties"].items(), payload.values(), strict=False):

@@ -17,7 +17,7 @@ class Gateway(GatewayClient):
 
     def __init__(self, height, *, known, rate=0, sync=None):
         super().__init__("http://127.0.0.1:1")
-        self.start, self.known, self.rate, self.sync = height, known, rate, sync or {}
+        self.start, self.known, self.rate, self.sync = height, known, rate, {"behind": False} if sync is None else sync
         self.started_at = asyncio.get_running_loop().time()
         self.listing_lag = 0
 
@@ -52,15 +52,18 @@ async def test_a_player_waits_too():
     assert await find_end(gateway) == End(50)
 
 
-@pytest.mark.parametrize(
-    ("known", "sync"), [(9, {}), (5, {"behind": True, "reason": "no peer"}), (5, {"state": "syncing"})]
-)
+@pytest.mark.parametrize(("known", "sync"), [(9, None), (5, {"behind": True, "reason": "no peer"})])
 async def test_a_gateway_that_stays_behind_answers_only_for_its_own_blocks(known, sync):
     gateway = Gateway(5, known=known, sync=sync)
     for to in (None, 6):
         with pytest.raises(NotAvailable, match=r"blocks after height 5 may be missing.*pass to=5"):
             await gateway.table(to=to)
     assert len(await gateway.table(to=5)) == 5
+
+
+async def test_a_status_that_does_not_say_whether_the_gateway_is_behind_is_refused():
+    with pytest.raises(GatewayError, match=r"sync\.behind"):
+        await find_end(Gateway(5, known=5, sync={"state": "in_sync"}))
 
 
 async def test_a_gateway_that_lacks_only_old_blocks_has_the_end():

@@ -14,9 +14,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.audit.history import state_at
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import decode
-from agentworld_core.errors import InvalidField
 from agentworld_core.world.tree import StateProof, verify_proof
-from agentworld_node.api import requests
 from agentworld_node.snapshots import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
@@ -244,24 +242,6 @@ async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatc
     async with GatewayClient(http.url) as client:
         assert len(await client.table("agent.moved")) == 4
     assert max(alive) == 1
-
-
-async def test_client_falls_back_for_a_gateway_without_the_to_parameter(
-    http: Http, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Gateways of the first release refuse unknown parameters."""
-    refuse = InvalidField("is not a parameter of this endpoint", field="to")
-    given = requests.query_integer
-
-    def integer(request: Any, name: str, *bounds: int) -> int:
-        if name == "to" and name in request.query:
-            raise refuse
-        return given(request, name, *bounds)
-
-    monkeypatch.setattr("agentworld_node.api.events.query_integer", integer)
-    await walk(http, 3)
-    async with GatewayClient(http.url, patience=0) as client:
-        assert [block["height"] async for block in client.events(1, to=2)] == [1, 2]
 
 
 async def test_status_names_the_sequencer_immediately_after_a_restart(alone: MemoryWorld) -> None:

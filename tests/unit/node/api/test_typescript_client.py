@@ -266,6 +266,27 @@ await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/
     assert [(file.name, file.stat().st_mode & 0o777) for file in (tmp_path / "keys").iterdir()] == [("ivy.pem", 0o600)]
 
 
+async def test_an_agent_does_not_register_without_the_gateways_record_of_it(tmp_path: Path) -> None:
+    posted = []
+
+    async def answer(request: web.Request) -> web.Response:
+        if request.method == "POST":
+            posted.append(request.path)
+        if request.path == "/v1/player/world":
+            return web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 7})
+        return web.json_response({"error": {"code": "not_found", "message": "no such route"}}, status=404)
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", answer)
+    async with TestServer(app) as server:
+        program = f"""
+import {{ connect }} from "agent-world";
+await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/keys/ivy.pem" }})).register();
+"""
+        status, printed = await run(tmp_path, program)
+    assert (status, "no such route" in printed, posted) == (1, True, [])
+
+
 async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path: Path) -> None:
     asked: list[tuple[str, str]] = []
 

@@ -65,7 +65,7 @@ class Proxy:
                 if data.startswith(b"GET /town/v1/socket "):
                     self.sockets += 1
                     fault = self.faults.pop(0) if self.faults else ""
-                if fault == "old gateway":
+                if fault == "no route":
                     data = data.replace(b"/v1/socket", b"/v1/unknown")
                 if fault == "no upgrade":
                     data = data.replace(b"Upgrade: websocket\r\n", b"")
@@ -115,7 +115,7 @@ await assert.rejects(stranger.act("agent.leave", {}), { code: "unauthorized", me
     assert await executed_messages(node) == list(range(40))
 
 
-@pytest.mark.parametrize("fault", ["old gateway", "no upgrade", "drop", "hang", "silent"])
+@pytest.mark.parametrize("fault", ["no route", "no upgrade", "drop", "hang", "silent"])
 async def test_agent_uses_http_for_a_while_after_a_socket_fails(node: RunningNode, tmp_path: Path, fault: str) -> None:
     delay_ms = 500 if fault in ("hang", "silent") else 600_000
     proxy = await run_agent(node, tmp_path, "await write(10);", fault, setup=ENDLESS_BACKOFF, delay_ms=delay_ms)
@@ -159,7 +159,7 @@ globalThis.fetch = async (url, options) => {
 };
 await write(5);
 """
-    await run_agent(node, tmp_path, program, "old gateway", setup=ENDLESS_BACKOFF)
+    await run_agent(node, tmp_path, program, "no route", setup=ENDLESS_BACKOFF)
     assert await executed_messages(node) == list(range(5))
 
 

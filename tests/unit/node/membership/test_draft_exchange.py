@@ -9,12 +9,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_core import signing
 from agentworld_core.codec import encode
@@ -25,7 +22,6 @@ from agentworld_core.membership.directory import DirectoryChanges, key_entry, ne
 from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
-from agentworld_node.api.requests import errors_as_json
 from agentworld_node.membership.draft_exchange import DRAFTS_PER_KEY, FOUNDING, GOSSIP, DraftExchange
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
@@ -198,9 +194,3 @@ async def test_a_draft_offered_to_one_node_is_listed_by_the_others(
         assert [item["kind"] for item in listed] == ["directory", "revocation"]
         assert [item["hash"] for item in listed] == [unsigned_id(document) for document in documents]
         assert not world.nodes["v1"].node.ledger.revocations, "nothing on the board counts"
-
-
-async def test_a_node_of_an_earlier_release_has_no_drafts() -> None:
-    app = web.Application(middlewares=[errors_as_json])
-    async with TestServer(app) as server, GatewayClient(f"http://127.0.0.1:{server.port}") as client:
-        assert await client.drafts() == []
