@@ -31,9 +31,7 @@ from agentworld_core.planning.artifacts import (
     references_blobs,
     resolve_modules,
 )
-from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.genesis_modules import check_size
-from agentworld_core.world.state import VERSIONED_PARAMETERS
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
 from agentworld_operator.reconcile.former_worlds import needs_check
@@ -43,9 +41,6 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import FORMER_WORLDS, UNCHECKED, Object, files_of, name_of
 
 log = logging.getLogger(__name__)
-
-# The newest protocol version that the node image of release 0.1.0 supports.
-PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 
 async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> ResolvedModules:
@@ -155,35 +150,19 @@ async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
     return None
 
 
-def _with_supported_version(topology: Topology, default_image: str) -> Topology:
-    """Return the topology with a protocol version for the genesis that the World's node image supports.
-
-    A World that pins another image than the operator's may run an earlier release. Its nodes would exit on a genesis
-    of the newest version, and a genesis cannot be changed, whereas the version of a running world can be raised.
-    """
-    spec = topology.world.spec
-    is_pinned = spec.image.reference(default_image) != default_image
-    if not is_pinned or spec.genesis.rules is not None:
-        return topology
-    needed = [version for name, version in VERSIONED_PARAMETERS.items() if getattr(topology.parameters, name)]
-    parameters = dataclasses.replace(topology.parameters, rules=max([PINNED_IMAGE_PROTOCOL_VERSION, *needed]))
-    return dataclasses.replace(topology, parameters=parameters)
-
-
 async def _create(scope: WorldScope) -> GenesisResult:
     """Create and store the genesis of a new World, if all of its keys, identities, modules and signatures exist."""
-    world, backend = scope.world, scope.backend
+    world, backend, topology = scope.world, scope.backend, scope.topology
     resolved = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
     if resolved.problems:
         return GenesisResult(module_errors=resolved.problems)
-    topology = _with_supported_version(scope.topology, scope.context.settings.image.reference)
     try:
         genesis = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=resolved.modules)
     except InvalidField as error:  # the initial state does not fit this world
         return GenesisResult(module_errors=(error,))
     if genesis is None:
         return GenesisResult()
-    draft = draft_of_genesis(backend, scope.topology, genesis)
+    draft = draft_of_genesis(backend, topology, genesis)
     if draft.lacks():
         await backend.save_unsigned({draft.file_name: draft.encode()})
         return GenesisResult(unsigned=(draft,))

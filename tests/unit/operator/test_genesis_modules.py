@@ -172,13 +172,13 @@ async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: Sna
     [
         ({}, MAX_PROTOCOL_VERSION, 0),
         ({"image": {"pullPolicy": "Always"}}, MAX_PROTOCOL_VERSION, 0),
-        ({"image": {"tag": "older"}}, 3, 0),
+        ({"image": {"repository": "registry.example/node", "tag": "own"}}, MAX_PROTOCOL_VERSION, 0),
         ({"image": {"tag": "newer"}, "genesis": {"rules": 5}}, 5, 0),
-        ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, 4, 2**33),
-        ({"image": {"tag": "newer"}, "genesis": {"randomSeed": "7"}}, 4, 0),
+        ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, MAX_PROTOCOL_VERSION, 2**33),
+        ({"image": {"tag": "newer"}, "genesis": {"randomSeed": "7"}}, MAX_PROTOCOL_VERSION, 0),
     ],
 )
-async def test_a_pinned_image_gets_the_protocol_version_of_an_earlier_release(
+async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(
     spec: dict[str, Any], version: int, limit: int
 ) -> None:
     harness = Harness()
