@@ -122,15 +122,6 @@ spec:
                     or digit'
                 - rule: self == oldSelf
                   message: 'a key cannot be reassigned to another validator: create a new MembershipKey instead'
-              algorithm:
-                description: Deprecated. Signature algorithm of the key, which is always Ed25519. Omit it.
-                type: string
-                maxLength: 32
-                enum: [Ed25519]
-                x-kubernetes-validations:
-                - rule: self == oldSelf
-                  message: 'the algorithm of a key cannot be changed: create a new MembershipKey instead'
-                default: Ed25519
               generation:
                 description: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It
                   cannot be decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration
@@ -455,17 +446,6 @@ spec:
                   type: string
                   maxLength: 32
                   pattern: ^[0-9a-f]{32}$
-              failures:
-                description: Deprecated. Never set. Use the Degraded condition instead.
-                type: integer
-                format: int32
-                minimum: 0
-                maximum: 1000000
-              nextAttemptTime:
-                description: Deprecated. Never set. Use nextRotationTime and progressDeadline instead.
-                type: string
-                maxLength: 40
-                format: date-time
             default:
               observedGeneration: 0
         x-kubernetes-validations:

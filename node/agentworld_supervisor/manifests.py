@@ -23,7 +23,15 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.genesis_spec import GenesisSpec
-from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, WorldModule, parse_manifest
+from agentworld_core.manifests.resources import (
+    GROUP,
+    KINDS,
+    Resource,
+    World,
+    WorldModule,
+    parse_manifest,
+    without_retired_fields,
+)
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, referenced_config_maps, references_blobs
 from agentworld_supervisor.access_secrets import access_entries
@@ -208,7 +216,7 @@ def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterabl
             continue
         try:
             item = LoadedManifest(
-                dict(document) if isinstance(document, dict) else {}, parse_manifest(document), source
+                without_retired_fields(document) if isinstance(document, dict) else {}, parse_manifest(document), source
             )
         except InvalidManifest as error:
             all_complaints += [Complaint(source, error.subject, violation) for violation in error.violations]

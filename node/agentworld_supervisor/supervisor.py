@@ -417,13 +417,9 @@ class Supervisor:
                 )
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             notices += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
-        if (
-            genesis
-            and declared.world.spec.network.is_libp2p_enabled(genesis.parameters.rules)
-            and (install_hint := libp2p_notice())
-        ):
-            warning = "nodes of earlier releases and programs that use libp2p cannot connect to this world"
-            notices.append(f"{warning}. If there are none, set spec.network.libp2p to false. Otherwise: {install_hint}")
+        if declared.world.spec.network.libp2p and (install_hint := libp2p_notice()):
+            warning = "programs that use libp2p cannot connect to this world"
+            notices.append(f"{warning}. If there are none, remove spec.network.libp2p. Otherwise: {install_hint}")
         keys = [item.resource for item in manifests if isinstance(item.resource, MembershipKey)]
         if keys and self._directory is not None:
             created_key_ids = [

@@ -114,6 +114,7 @@ HAS_KEY = {"keys": [{"keyId": KEY_A, "generation": 1, "state": "Active"}]}
 REVOKED = [{"keyId": KEY_A, "reason": "lost"}, {"keyId": KEY_B}]
 MISTYPED = {"unknownKeyIds": [KEY_B]}
 MODULE = {"moduleId": "market", "version": "1.0.0"}
+MOST_MODULES = [{**MODULE, "moduleId": f"{n:063}", "artifact": {"blob": "0" * 64}} for n in range(64)]
 PINNED = {"genesisHash": HASH}
 PARTY = stored({"join": PINNED}, genesisHash=HASH)
 
@@ -137,15 +138,14 @@ WORLDS_ACCEPTED = [
     Case("two of three govern", world("governance", {"keys": ["a", "b", "c"], "threshold": 2})),
     Case("module from a ConfigMap", world("genesis.modules", [
         {**MODULE, "artifact": {"configMapKeyRef": {"name": "modules", "key": "market.wasm"}}}])),
-    Case("kernel parameters", world("genesis.parameters", {"maxObjects": 1000, "motto": "festina lente"})),
     Case("object store", world("storage.objectStore", {"bucket": "worlds", "endpoint": "http://minio:9000"})),
     Case("image by digest", world("image", {"repository": "r.example/n", "digest": "sha256:" + "0" * 64})),
     Case("observers for everybody", world("observers", {"replicas": 2, "service": {"type": "LoadBalancer"}})),
     Case("replicas change", world("validators.replicas", 7), before=world()),
     Case("volume grows", world("validators.template.storage.size", "20Gi"),
          before=world("validators.template.storage.size", "10000Mi")),
-    Case("genesis is edited before the start", stored(nested("genesis.parameters", {"a": 2})),
-         before=stored(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "False")])),
+    Case("genesis is edited before the start", stored(nested("genesis.randomSeed", "2")),
+         before=stored(nested("genesis.randomSeed", "1"), conditions=[condition("Initialized", "False")])),
     Case("others change after the start", stored(nested("paused", True)),
          before=stored({}, conditions=[condition("Initialized", "True")], genesisHash=HASH)),
     Case("a party", world("join", {"addresses": ["a.example:4001"], "service": {"type": "NodePort"}})),
@@ -231,13 +231,12 @@ WORLDS_REFUSED = [
     Case("state from two places", world("genesis.state", {
         "blob": HASH, "configMapKeyRef": {"name": "a", "key": "b"}}), Rule("has(self.blob)")),
     Case("module twice", world("genesis.modules", [{**MODULE, "artifact": {"blob": HASH}}] * 2), "genesis.modules"),
-    Case("fraction as a parameter", world("genesis.parameters", {"g": 9.81}), "spec.genesis.parameters"),
-    Case("genesis changes after the start", stored(nested("genesis.parameters", {"a": 2})),
+    Case("genesis changes after the start", stored(nested("genesis.randomSeed", "2")),
          Rule("oldSelf.spec.genesis"),
-         before=stored(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "True")])),
+         before=stored(nested("genesis.randomSeed", "1"), conditions=[condition("Initialized", "True")])),
     Case("genesis goes away after the start", stored({}), Rule("oldSelf.spec.genesis"),
-         before=stored(nested("genesis.parameters", {"a": 1}), genesisHash=HASH)),
-    Case("genesis appears after the start", stored(nested("genesis.parameters", {"a": 2})),
+         before=stored(nested("genesis.randomSeed", "1"), genesisHash=HASH)),
+    Case("genesis appears after the start", stored(nested("genesis.randomSeed", "2")),
          Rule("oldSelf.spec.genesis"),
          before=stored({}, genesisHash=HASH)),
     Case("volume shrinks", world("validators.template.storage.size", "1Gi"), Rule("quantity(oldSelf."), before=world()),
@@ -305,7 +304,6 @@ KEYS = [
     Case("key changes hands", key(validator="aurora-1"), immutable("spec.validator"), before=key()),
     Case("key moves", key(world="other"), immutable("spec.world"), before=key()),
     Case("key with a dot", key(name="a.b"), Rule("metadata.name.matches")),
-    Case("unknown algorithm", key(algorithm="RSA"), "spec.algorithm"),
     Case("generation 0", key(generation=0), "spec.generation"),
     Case("generation goes back", key(generation=1), Rule("self >= oldSelf"), before=key(generation=2)),
     Case("two rotations between two syncs", key(generation=4), before=key(generation=2)),
@@ -532,6 +530,6 @@ LARGEST = [
          before=key(revoked=[{"keyId": f"{n:032x}"} for n in range(256)],
                     status={"unknownKeyIds": [f"{n:032x}" for n in range(128)],
                             "archivedKeyIds": [f"{n:032x}" for n in range(128, 256)]})),
-    Case("largest genesis", stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), ),
-         before=stored(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), genesisHash=HASH)),
+    Case("largest genesis", stored(nested("genesis.modules", MOST_MODULES)),
+         before=stored(nested("genesis.modules", MOST_MODULES), genesisHash=HASH)),
 ]  # fmt: skip

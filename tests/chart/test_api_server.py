@@ -76,8 +76,8 @@ def test_every_cel_rule_has_a_case_that_violates_it() -> None:
     uncovered = [
         rule["message"]
         for kind in FILES
-        for path, rule in rules(schema(kind))
-        if rule["message"] not in covered and "duration(self) >=" not in rule["rule"] and path != "spec.algorithm"
+        for _, rule in rules(schema(kind))
+        if rule["message"] not in covered and "duration(self) >=" not in rule["rule"]
     ]
     assert uncovered == []
 
@@ -137,7 +137,7 @@ def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
         api.call("DELETE", f"{collection(manifest)}/columns")
     shown = {name: cell for name, cell in table.items() if name not in ("Age", "Backup")}
     assert shown == {
-        "Name": "columns", "Ready": "True", "Phase": "Running", "Validators": "3/4", "Height": 7, "Writer": "columns-2",
+        "Name": "columns", "Ready": "True", "Phase": "Running", "Validators": "3/4", "Height": 7, "Leader": "columns-2",
         "State root": "ab" * 32, "Epoch": 5, "Revoked": 1, "Converged": "True", "Dead letters": 2, "Votes": "6/7",
     }  # fmt: skip
     assert "Age" in table
@@ -169,29 +169,6 @@ def test_scale_subresource_changes_the_validator_count(api: ApiServer) -> None:
         assert api.call("GET", path).body["spec"]["validators"]["replicas"] == 5
         refused = api.call("PUT", f"{path}/scale", {**scaled.body, "spec": {"replicas": 1000}})
         assert refused.code == 422
-    finally:
-        api.call("DELETE", path)
-
-
-def test_status_patch_with_only_an_unknown_field_is_a_no_op(
-    api: ApiServer,
-) -> None:
-    """The operator relies on this pruning when the installed CRDs are from an older release."""
-    manifest = {
-        "apiVersion": "agentworld.dev/v1alpha1",
-        "kind": "World",
-        "metadata": {"name": "older"},
-        "spec": {"validators": {"replicas": 4}},
-    }
-    row = {"hash": "a" * 64, "height": 1, "validator": "v0"}
-    path = f"{collection(manifest)}/older"
-    try:
-        before = create(api, manifest, {"evidence": [row]}).body
-        patch = {"status": {"evidence": [row | {"fromTheFuture": "x"}]}}
-        answer = api.call("PATCH", f"{path}/status", patch, content="application/merge-patch+json")
-        assert answer.code == 200, answer.message
-        assert answer.body["status"] == before["status"]
-        assert answer.body["metadata"]["resourceVersion"] == before["metadata"]["resourceVersion"]
     finally:
         api.call("DELETE", path)
 

@@ -23,7 +23,7 @@ from tests.e2e.traffic import commit
 VALIDATOR = "aurora-0"
 KEY_ID = re.compile(r"\b[0-9a-f]{32}\b")
 # Values that differ from run to run, by column, with the form that they must still have.
-VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "WRITER": r"aurora-\d", "HOLDER": r"aurora-\d"}
+VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "LEADER": r"aurora-\d", "HOLDER": r"aurora-\d"}
 
 
 def stable_values(output: str) -> list[list[str]]:

@@ -15,7 +15,14 @@ from agentworld_control.restore.unsigned_backup import (
 )
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
+from agentworld_core.manifests.resources import (
+    MembershipKey,
+    Resource,
+    Validator,
+    World,
+    parse_manifest,
+    without_retired_fields,
+)
 from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.messages import Genesis
@@ -82,11 +89,14 @@ def _warn_about_unsigned_patches(point: RestorePoint, topology: Topology) -> lis
 def _select_saved(
     saved: Sequence[Mapping[str, Any]], declared: Sequence[Resource]
 ) -> tuple[list[Mapping[str, Any]], list[str]]:
-    """Return the saved manifests that the user has not replaced, without the fields that had stopped the original."""
+    """Return the saved manifests that the user has not replaced, without the fields that had stopped the original.
+
+    Retired fields are removed too, because kubectl refuses a manifest with a field that the CRD lacks.
+    """
     replaced = {(type(item).__name__, item.name) for item in declared}
     world = next((item for item in declared if isinstance(item, World)), None)
     selected, warnings = list[Mapping[str, Any]](), list[str]()
-    for manifest in saved:
+    for manifest in map(without_retired_fields, saved):
         kind, name, spec = manifest["kind"], manifest["metadata"]["name"], dict(manifest["spec"] or {})
         if (kind, name) in replaced or (kind == "World" and world is not None):
             continue

@@ -199,8 +199,6 @@ class PlayersSpec:
             remedy = "admit a group or a pattern instead of listing each account"
             raise InvalidField(f"has more than {MAX_CLAIMS_BYTES // 1024} KiB of claims", remedy=remedy)
 
-    # Release 0.3.0 knows only issuer, audience and claims, and its nodes ignore other fields. A restriction beside
-    # these three would not hold there. Further settings therefore belong into issuers, whose tokens such nodes refuse.
     @functools.cached_property
     def all_issuers(self) -> tuple[IssuerSpec, ...]:
         """The issuer that ``issuer``, ``audience`` and ``claims`` describe, if any, followed by ``issuers``."""

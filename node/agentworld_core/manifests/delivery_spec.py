@@ -9,7 +9,6 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
     NoServerDefault,
     Rule,
-    Unused,
     check_web_url,
     duration,
     entry_name,
@@ -168,8 +167,6 @@ class RevocationSpec:
     checkpoint_interval_ms: Annotated[int, duration("1s", "24h")] = 30_000
     #: Interval at which the nodes' lists of revoked keys are compared.
     reconcile_interval_ms: Annotated[int, duration("1s", "24h")] = 60_000
-    #: Has no effect, because a node always adopts a revocation that is validly signed. Omit it.
-    auto_revoke_missing_keys: Annotated[bool, Unused()] = True
     #: Thresholds at which differences between the nodes raise an alert, and how often alerts are repeated.
     alerts: AlertsSpec = AlertsSpec()
     #: Delivery of alerts to their receivers (sinks). An alert that cannot be delivered is kept as a dead letter.

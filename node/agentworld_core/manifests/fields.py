@@ -136,21 +136,11 @@ class GenesisParameter:
 
 
 @dataclass(frozen=True)
-class Deprecated:
-    """Marks a field that stays in the API, but should not be used. Its comment must say what to do instead."""
-
-
-@dataclass(frozen=True)
-class Unused(Deprecated):
-    """Marks a deprecated field that is accepted but has no effect. This includes all its nested fields."""
-
-
-@dataclass(frozen=True)
 class NoServerDefault:
-    """Marks a field whose default the API server must not fill in, because a released operator does not know the field.
+    """Marks a field whose default the API server must not fill in.
 
-    During a chart upgrade, the old operator keeps running with the new CRDs. It rejects every World that has an unknown
-    field, so a server-side default would make all Worlds invalid for it.
+    The default would appear in every stored resource, where GitOps tools and the hashes of pods would see a change.
+    During a chart upgrade, the previous operator would also reject a new field as unknown.
     """
 
 
@@ -522,7 +512,7 @@ _WEB_URL = re.compile(
 
 
 def check_web_url(value: str) -> str:
-    """Validate an HTTP or HTTPS URL and return it with a lowercase scheme, which older nodes require.
+    """Validate an HTTP or HTTPS URL and return it with a lowercase scheme.
 
     Raises InvalidField if the URL is malformed or its port is out of range.
     """

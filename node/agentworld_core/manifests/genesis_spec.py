@@ -9,10 +9,8 @@ from typing import Annotated, Any, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
-    Check,
     GenesisParameter,
     Rule,
-    Unused,
     camel_case,
     content_identifier,
     duration,
@@ -20,7 +18,6 @@ from agentworld_core.manifests.fields import (
     identifier,
     integer,
     items,
-    mapping,
     object_name,
     passthrough,
     redacted,
@@ -90,10 +87,6 @@ class ModuleSpec:
 
 
 _state_limit = integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT)
-_parameter = Check(
-    mapping,
-    {"x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}, {"type": "string"}], "maxLength": 256},
-)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -126,8 +119,8 @@ class GenesisSpec:
     #: fork must have a different worldId. Agents keep their keys.
     state: Annotated[Mapping[str, Any], passthrough(ArtifactSpec)] = dataclasses.field(default_factory=dict)
     #: Initial protocol version, which defines the result of every action. Use spec.governance.rules to upgrade a
-    #: running world. The default is the newest version. If the image differs from the operator's, it is 3, or 4 with
-    #: maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit with the error newer_format.
+    #: running world. The default is the newest version. Nodes that do not support the version exit with the error
+    #: newer_format.
     rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), GenesisParameter("rules")] = None
     #: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes need about four times
     #: as much memory. Use spec.governance.maxStateBytes to change the limit of a running world. Requires protocol
@@ -141,11 +134,6 @@ class GenesisSpec:
     #: Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as much, and every validator must
     #: be able to execute it. Use spec.governance.fuelLimit for a running world. Requires protocol version 4 or later.
     fuel_limit: Annotated[int | None, integer(MIN_FUEL_LIMIT, MAX_FUEL_LIMIT), GenesisParameter("fuel_limit")] = None
-    #: Has no effect. Use spec.parameters of a WorldModule instead. An initialized World must keep the value, because
-    #: its genesis is immutable.
-    parameters: Annotated[Mapping[str, Any], passthrough(_parameter, maxProperties=64), Unused()] = dataclasses.field(
-        default_factory=dict
-    )
 
     def __post_init__(self) -> None:
         if not self._is_protocol_version_allowed():

@@ -9,7 +9,6 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
     ID_UNCHANGED_RULE,
-    Deprecated,
     Immutable,
     Rule,
     choice,
@@ -83,7 +82,7 @@ class ValidatorSpec(ValidatorTemplate):
     #: votes, and may become the leader; this role cannot be added or removed later. With executor, it executes blocks
     #: even if it does not vote. With storage, it keeps all blocks instead of only those since its oldest retained
     #: snapshot; a node that has only this role executes nothing. With gateway, it accepts actions even if it does not
-    #: vote. The other roles are deprecated and have no effect, so omit them.
+    #: vote. The other roles have no effect, so omit them.
     roles: Annotated[
         tuple[str, ...],
         unique_strings(choice(*VALIDATOR_ROLES), 8),
@@ -244,13 +243,6 @@ class MembershipKeySpec:
         identifier,
         Immutable("a key cannot be reassigned to another validator", "create a new MembershipKey instead"),
     ] = ""
-    #: Signature algorithm of the key, which is always Ed25519. Omit it.
-    algorithm: Annotated[
-        str,
-        choice("Ed25519"),
-        Deprecated(),
-        Immutable("the algorithm of a key cannot be changed", "create a new MembershipKey instead"),
-    ] = "Ed25519"
     #: Requested generation of the key. Increase it to rotate the key, by at most 100 in one edit. It cannot be
     #: decreased. A revocation or a scheduled rotation also creates a generation, so status.activeGeneration may be
     #: higher.

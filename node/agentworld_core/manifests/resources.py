@@ -1,7 +1,7 @@
 """The resource kinds World, Validator, MembershipKey, WorldModule and AgentKey, and the parser for their manifests.
 
 ``parse_manifest`` applies the defaults and validates the fields itself instead of relying on the API server. A manifest
-therefore has the same meaning under the local supervisor, and on a cluster whose CRDs are older than the operator.
+therefore has the same meaning under the local supervisor, in a key backup and on a cluster.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Mapping
-from typing import Annotated, ClassVar, get_args
+from typing import Annotated, Any, ClassVar, get_args
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -174,10 +174,36 @@ _TYPE_CHECKS = {
     "apiVersion": required(matching(re.escape(API_VERSION), "is not a supported API version", f"use {API_VERSION}")),
     "kind": required(choice(*KINDS)),
 }
+RETIRED_FIELDS = {
+    "World": ("spec.genesis.parameters", "spec.revocation.autoRevokeMissingKeys", "spec.storage.snapshotChunkBytes"),
+    "MembershipKey": ("spec.algorithm",),
+}
+"""The fields that never had an effect and have left the schema, by kind.
+
+Stored resources, key backups and the stored manifests of local worlds still have them, mostly as server-side defaults.
+"""
+
+
+def without_retired_fields(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of a manifest without the ``RETIRED_FIELDS`` of its kind."""
+    result = dict(manifest)
+    for path in RETIRED_FIELDS.get(str(manifest.get("kind")), ()):
+        result = _without_field(result, path)
+    return result
+
+
+def _without_field(parent: Mapping[str, Any], path: str) -> dict[str, Any]:
+    name, _, rest = path.partition(".")
+    result = dict(parent)
+    if not rest:
+        result.pop(name, None)
+    elif isinstance(result.get(name), Mapping):
+        result[name] = _without_field(result[name], rest)
+    return result
 
 
 def parse_manifest(manifest: object) -> Resource:
-    """Parse a manifest into a resource of its kind, with all defaults applied.
+    """Parse a manifest into a resource of its kind, with all defaults applied and ``RETIRED_FIELDS`` discarded.
 
     Raises InvalidManifest, which lists every invalid field.
     """
@@ -201,7 +227,8 @@ def parse_manifest(manifest: object) -> Resource:
 
 def _read_resource(manifest: object) -> Resource:
     """Validate ``apiVersion`` and ``kind``, and parse the rest of the manifest as that kind. ``status`` is ignored."""
-    document = {name: value for name, value in mapping(manifest).items() if name != "status"}
+    document = without_retired_fields(mapping(manifest))
+    document.pop("status", None)
     parts = [(name, check, document.pop(name, None)) for name, check in _TYPE_CHECKS.items()]
     kind = parts[-1][-1]
     if kind in KINDS:

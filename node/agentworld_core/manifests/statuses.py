@@ -10,7 +10,6 @@ from typing import Annotated
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import (
-    Unused,
     choice,
     content_identifier,
     date_time,
@@ -446,8 +445,6 @@ class ValidatorStatus:
     peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.
     pod: ObjectName = ""  #: Name of the validator's pod. Not set while the pod does not exist.
-    #: Never set, because a validator has no heartbeat Lease. Use the Ready condition instead.
-    lease: Annotated[ObjectName, Unused()] = ""
     head: Head | None = None  #: Latest block that the validator has committed.
     lag: Number = None  #: Number of blocks by which the validator is behind the world's latest block.
     directory_epoch: Number = None  #: Epoch of the membership directory that is active on the validator.
@@ -511,10 +508,6 @@ class MembershipKeyStatus:
     unknown_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
     #: Ids in spec.revoked that may be removed to make room. The ledger records these old revocations permanently.
     archived_key_ids: Annotated[tuple[str, ...], unique_strings(key_identifier, 256)] = ()
-    #: Never set. Use the Degraded condition instead.
-    failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None
-    #: Never set. Use nextRotationTime and progressDeadline instead.
-    next_attempt_time: Annotated[str, date_time, Unused()] = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -536,7 +529,7 @@ class WorldModuleStatus:
     #: Hash of the files and parameters from which the active version was built. Not set if the active version was not
     #: deployed from this resource.
     source_hash: Annotated[str, text(64)] = ""
-    #: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown` for a release
+    #: Release of agent-world that built the active version from Python, such as 0.7.0. It is `unknown` for a release
     #: that is newer than the operator, and not set for other WebAssembly. If several releases build the same code, it
     #: is the first of them.
     built_by: Annotated[str, text(64)] = ""

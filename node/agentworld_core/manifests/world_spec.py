@@ -26,7 +26,6 @@ from agentworld_core.manifests.fields import (
     Immutable,
     NoServerDefault,
     Rule,
-    Unused,
     check_web_url,
     choice,
     content_identifier,
@@ -54,8 +53,6 @@ from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LI
 from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
-# libp2p is enabled by default in worlds whose genesis has this protocol version or a lower one.
-LAST_LIBP2P_PROTOCOL_VERSION = 2
 MAX_WORKERS = 64
 MAX_RATE = 1_000_000
 
@@ -325,8 +322,6 @@ class StorageSpec:
         ),
     )
 
-    #: Has no effect, because the keys of the state determine the chunks of a snapshot. Omit it.
-    snapshot_chunk_bytes: Annotated[int, integer(4096, 2**22), Unused()] = 262_144
     #: Number of events in one segment of the journal, which is the record of all events.
     journal_events_per_segment: Annotated[
         int | None, integer(1, 65_536), GenesisParameter("journal_events_per_segment")
@@ -544,25 +539,14 @@ class NetworkSpec:
     #: serve.
     republish_interval_ms: Annotated[int, duration("1s", "24h")] = 300_000
     network_policy: bool = True  #: Create NetworkPolicies that admit only the traffic that the nodes need.
-    #: Enable libp2p in addition to TLS streams, for nodes of release 0.1.0 with data format 1 and for libp2p clients. A
-    #: change takes effect without a restart. By default, libp2p is enabled if the genesis has protocol version 2 or
-    #: lower.
+    #: Enable libp2p in addition to TLS streams, for programs that connect with libp2p. It is off unless this is true. A
+    #: change takes effect without a restart.
     libp2p: bool | None = None
     #: Nodes that may connect to the peer port, where they can read the whole world and submit actions. Members admits
     #: only the validators in the membership directory, this World's own nodes, and allowedPeers. Defaults to Anyone.
     peers: Annotated[str, choice("Anyone", "Members"), NoServerDefault()] = "Anyone"
     #: Peer ids of further nodes that may connect if peers is Members, such as external observers or a joining party.
     allowed_peers: Annotated[tuple[str, ...], unique_strings(_peer_id, 256), NoServerDefault()] = ()
-
-    def is_libp2p_enabled(self, genesis_protocol_version: int) -> bool:
-        """Return whether nodes enable the libp2p transport.
-
-        Unless the field ``libp2p`` is set, it is enabled only if the genesis has an old protocol version. Such a world
-        may still have nodes of the older releases that need libp2p.
-        """
-        # The releases that need libp2p cannot run a world whose genesis has a later protocol version. This default
-        # therefore never partitions a world during an upgrade.
-        return genesis_protocol_version <= LAST_LIBP2P_PROTOCOL_VERSION if self.libp2p is None else self.libp2p
 
     def __post_init__(self) -> None:
         if self.port == 8080:
@@ -728,7 +712,7 @@ class WorldSpec:
             "!has(self.{path}) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules),"
             " has(self.spec.genesis.beat), has(self.spec.genesis.state), has(self.spec.genesis.rules),"
             " has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.randomSeed),"
-            " has(self.spec.genesis.fuelLimit), has(self.spec.genesis.parameters)].exists(given, given)",
+            " has(self.spec.genesis.fuelLimit)].exists(given, given)",
             "spec.genesis cannot be combined with spec.join: remove spec.genesis, and pass it to `agentworld bootstrap"
             " -f`, which creates the genesis for all parties",
         ),

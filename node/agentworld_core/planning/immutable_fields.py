@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import Immutable, Unused, changed_fields, marked_fields, parse_quantity
+from agentworld_core.manifests.fields import Immutable, changed_fields, marked_fields, parse_quantity
 from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World
-from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
 from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 
@@ -109,7 +108,4 @@ def ineffective_fields(resource: Resource) -> list[str]:
         paths.append("spec.backup")  # The backup is stored in the bucket, so it needs one.
     if resource.spec.join is not None:
         paths += [path for path in _JOINTLY_DECIDED_FIELDS if path in configured]
-    for unused_path, _ in marked_fields(WorldSpec, Unused):
-        if any(path.startswith(unused_path) for path in configured):
-            paths.append(unused_path)
     return paths

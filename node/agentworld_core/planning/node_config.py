@@ -73,7 +73,7 @@ class LeaseConfig:
     namespace: Annotated[str, text()] = ""
     name: Annotated[str, text()] = ""
     heartbeat_name: Annotated[str, text()] = ""
-    """The node's name in the cluster, which may differ from its id. Older nodes also renew a Lease of this name."""
+    """The node's name in the cluster, which may differ from its id. Its Lease for replays is named after it."""
     duration_ms: Annotated[int, _count] = 15_000
     renew_deadline_ms: Annotated[int, _count] = 10_000
     retry_period_ms: Annotated[int, _count] = 2_000
@@ -134,7 +134,7 @@ class Instance:
     """The nodes that one control plane runs, as opposed to a copy of them that has the same keys.
 
     ``id`` has 32 hexadecimal digits. It survives restarts, and every restore or copy gets a new one. It is empty if an
-    earlier release or an administrator has configured the node. ``party`` is empty in a world without parties.
+    administrator has configured the node. ``party`` is empty in a world without parties.
     ``is_restored`` is whether the instance began as a restore or a copy of another one.
     """
 
@@ -160,8 +160,7 @@ class NodeSettings:
 
     The fields from ``mempool`` to ``replay`` are sections of the World's spec, copied under the same names, so a field
     that is added to one of these sections reaches the nodes automatically. For a value that ``NodeConfig`` also has,
-    the node uses the one in ``NodeConfig``. Nodes ignore unknown fields, except that older releases reject the file if
-    ``revocation`` or ``replay`` contains one.
+    the node uses the one in ``NodeConfig``. Nodes ignore unknown fields.
 
     - ``reconcile_lease``: the name or path of the lease whose holder compares the revoked keys of all validators. If it
       is empty, each validator compares for itself. It is read only at startup.
@@ -206,12 +205,7 @@ class NodeSettings:
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""
-        data = as_manifest(self)
-        return data | {
-            name: data[section][name]
-            for name, section in _LEGACY_TOP_LEVEL_FIELDS.items()
-            if name in data.get(section, {})
-        }
+        return as_manifest(self)
 
     @staticmethod
     def from_dict(data: Mapping[str, Any]) -> NodeSettings:
@@ -219,22 +213,20 @@ class NodeSettings:
 
         Raises InvalidField for the first invalid field.
         """
-        legacy_sections = {
-            section: {name: data[name]} for name, section in _LEGACY_TOP_LEVEL_FIELDS.items() if name in data
-        }
-        return _parse(NodeSettings, prune_to_schema(NodeSettings, {**legacy_sections, **data}), spelling=camel_case)
+        sections = {section: {name: data[name]} for name, section in _TOP_LEVEL_FIELDS.items() if name in data}
+        return _parse(NodeSettings, prune_to_schema(NodeSettings, {**sections, **data}), spelling=camel_case)
 
 
-_LEGACY_TOP_LEVEL_FIELDS = {"republishInterval": "network", "objectStore": "storage"}
-"""The fields that are also written at the top level, each with its section. Older releases read them only there."""
+_TOP_LEVEL_FIELDS = {"republishInterval": "network", "objectStore": "storage"}
+"""The fields that the earliest stored settings have only at the top level, each with its section."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeConfig:
     """The configuration that a node reads at startup.
 
-    The fields are frozen at those of the first release, because a World may run an older image, which rejects unknown
-    fields. Add new settings to ``NodeSettings`` instead.
+    Add new settings to ``NodeSettings`` instead. This file is part of a pod's template hash, so a new field would
+    replace every pod. A node of the previous release would also reject it when its container restarts.
 
     Paths are absolute, and times are in milliseconds. Port 0 selects any free port. The hosts ``0.0.0.0`` and ``::``
     both stand for all IPv4 and IPv6 addresses of the machine. Some fields have special values:

@@ -101,7 +101,6 @@ ROTATION_SETTINGS: list[Spec] = [
 
 _FIXED_BY_GENESIS = "the genesis fixes it; test_spec_edits.py checks that an edit is refused or reported"
 _IMMUTABLE = "it cannot be changed"
-_NO_EFFECT = "it is deprecated, and has no effect"
 
 EXCLUDED = {
     "World worldId": _IMMUTABLE,
@@ -111,15 +110,12 @@ EXCLUDED = {
     "World consensus.maxPayloadBytes": _FIXED_BY_GENESIS,
     "World storage.journalEventsPerSegment": _FIXED_BY_GENESIS,
     "World storage.snapshotInterval": _FIXED_BY_GENESIS,
-    "World storage.snapshotChunkBytes": _NO_EFFECT,
-    "World revocation.autoRevokeMissingKeys": _NO_EFFECT,
     "World validators.template.storage.storageClassName": _IMMUTABLE,
     "World join": "a party needs the control planes of other parties, which the node simulator runs",
     "World restore.from": "it applies only before the first start; test_restore_spec.py has its cases",
     "World restore.height": "it gives up later changes on purpose, so oracles 2 and 3 do not apply",
     "Validator validatorId": _IMMUTABLE,
     "Validator storage.storageClassName": _IMMUTABLE,
-    "MembershipKey algorithm": _NO_EFFECT,
 }
 """The reason for each field or section that is never drawn, by kind and path."""
 

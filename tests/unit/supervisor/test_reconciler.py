@@ -248,12 +248,12 @@ async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     await machine.settle()
     before = list(machine.fleet.history)
-    machine.edit(world(4, revocation={"reconcileInterval": "5s", "autoRevokeMissingKeys": False}))
+    machine.edit(world(4, revocation={"reconcileInterval": "5s"}))
     await machine.settle()
     assert machine.fleet.history == before
     for config in machine.home.node_configs():
         settings = read_settings(Path(config.peers_file).with_name(SETTINGS_FILE))
-        assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000, auto_revoke_missing_keys=False)
+        assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000)
         assert settings.reconcile_lease not in ("", config.lease.path)
         assert settings.secrets_folder == str(machine.home.secrets_folder)
 

@@ -1328,7 +1328,7 @@ spec:
                   executes blocks, votes, and may become the leader; this role cannot be added or removed later. With executor,
                   it executes blocks even if it does not vote. With storage, it keeps all blocks instead of only those since
                   its oldest retained snapshot; a node that has only this role executes nothing. With gateway, it accepts
-                  actions even if it does not vote. The other roles are deprecated and have no effect, so omit them.
+                  actions even if it does not vote. The other roles have no effect, so omit them.
                 type: array
                 maxItems: 8
                 x-kubernetes-list-type: set
@@ -1448,10 +1448,6 @@ spec:
                 maxLength: 128
               pod:
                 description: Name of the validator's pod. Not set while the pod does not exist.
-                type: string
-                maxLength: 253
-              lease:
-                description: Deprecated. Never set, because a validator has no heartbeat Lease. Use the Ready condition instead.
                 type: string
                 maxLength: 253
               head:

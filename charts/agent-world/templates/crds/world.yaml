@@ -44,7 +44,7 @@ spec:
       type: integer
       jsonPath: .status.head.height
       format: int64
-    - name: Writer
+    - name: Leader
       type: string
       jsonPath: .status.sequencer.holder
     - name: Age
@@ -263,9 +263,8 @@ spec:
                       message: 'must set exactly one source: configMapKeyRef or blob'
                   rules:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
-                      to upgrade a running world. The default is the newest version. If the image differs from the operator's,
-                      it is 3, or 4 with maxStateBytes, randomSeed or fuelLimit. Nodes that do not support the version exit
-                      with the error newer_format. Fixed when the world is created. Defaults to 7.
+                      to upgrade a running world. The default is the newest version. Nodes that do not support the version
+                      exit with the error newer_format. Fixed when the world is created. Defaults to 7.
                     type: integer
                     format: int32
                     minimum: 1
@@ -294,17 +293,6 @@ spec:
                     format: int64
                     minimum: 1000000
                     maximum: 10000000000
-                  parameters:
-                    description: Deprecated. Has no effect. Use spec.parameters of a WorldModule instead. An initialized World
-                      must keep the value, because its genesis is immutable.
-                    type: object
-                    maxProperties: 64
-                    additionalProperties:
-                      x-kubernetes-int-or-string: true
-                      anyOf:
-                      - type: integer
-                      - type: string
-                      maxLength: 256
                 x-kubernetes-validations:
                 - rule: '!has(self.rules) || (has(self.state) ? self.rules >= 2 : self.rules != 2)'
                   message: rules (the protocol version) must be at least 2 if state is set, and must not be 2 otherwise
@@ -1500,14 +1488,6 @@ spec:
                 description: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
                 type: object
                 properties:
-                  snapshotChunkBytes:
-                    description: Deprecated. Has no effect, because the keys of the state determine the chunks of a snapshot.
-                      Omit it.
-                    type: integer
-                    format: int32
-                    minimum: 4096
-                    maximum: 4194304
-                    default: 262144
                   journalEventsPerSegment:
                     description: Number of events in one segment of the journal, which is the record of all events. Fixed
                       when the world is created. Defaults to 4096.
@@ -4268,9 +4248,8 @@ spec:
                     type: boolean
                     default: true
                   libp2p:
-                    description: Enable libp2p in addition to TLS streams, for nodes of release 0.1.0 with data format 1 and
-                      for libp2p clients. A change takes effect without a restart. By default, libp2p is enabled if the genesis
-                      has protocol version 2 or lower.
+                    description: Enable libp2p in addition to TLS streams, for programs that connect with libp2p. It is off
+                      unless this is true. A change takes effect without a restart.
                     type: boolean
                   peers:
                     description: Nodes that may connect to the peer port, where they can read the whole world and submit actions.
@@ -4332,11 +4311,6 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
-                  autoRevokeMissingKeys:
-                    description: Deprecated. Has no effect, because a node always adopts a revocation that is validly signed.
-                      Omit it.
-                    type: boolean
-                    default: true
                   alerts:
                     description: Thresholds at which differences between the nodes raise an alert, and how often alerts are
                       repeated.
@@ -5246,7 +5220,7 @@ spec:
           fieldPath: .spec.join
         - rule: '!has(self.spec.join) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules), has(self.spec.genesis.beat),
             has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.randomSeed),
-            has(self.spec.genesis.fuelLimit), has(self.spec.genesis.parameters)].exists(given, given)'
+            has(self.spec.genesis.fuelLimit)].exists(given, given)'
           message: 'spec.genesis cannot be combined with spec.join: remove spec.genesis, and pass it to `agentworld bootstrap
             -f`, which creates the genesis for all parties'
           fieldPath: .spec.join

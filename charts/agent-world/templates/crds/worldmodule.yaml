@@ -273,7 +273,7 @@ spec:
                 type: string
                 maxLength: 64
               builtBy:
-                description: Release of agent-world that built the active version from Python, such as 0.3.0. It is `unknown`
+                description: Release of agent-world that built the active version from Python, such as 0.7.0. It is `unknown`
                   for a release that is newer than the operator, and not set for other WebAssembly. If several releases build
                   the same code, it is the first of them.
                 type: string

@@ -1,5 +1,6 @@
 """Tests for parsing World, Validator and MembershipKey manifests: defaults and validation errors."""
 
+import copy
 from pathlib import Path
 from typing import Any
 
@@ -7,7 +8,7 @@ import pytest
 
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.pod_template import ImageSpec
-from agentworld_core.manifests.resources import parse_manifest
+from agentworld_core.manifests.resources import parse_manifest, without_retired_fields
 from agentworld_core.planning.immutable_fields import ineffective_fields
 from tests.unit.core.manifests.samples import key, manifest, validator, world
 
@@ -38,7 +39,7 @@ def test_minimal_validator_and_key_get_default_values() -> None:
     assert (spec.validator_id, spec.weight, spec.roles) == ("aurora-0", 1, ("validator", "storage"))
     assert (spec.suspend, spec.drain, spec.storage.size) == (False, False, "10Gi")
     own = key("k", validator="aurora-0").spec
-    assert (own.purpose, own.algorithm, own.generation) == ("Validator", "Ed25519", 1)
+    assert (own.purpose, own.generation) == ("Validator", 1)
     assert (own.rotation.interval_ms, own.rotation.overlap_ms, own.revoked) == (0, 86_400_000, ())
 
 
@@ -91,7 +92,6 @@ def test_minimal_validator_and_key_get_default_values() -> None:
         ("MembershipKey", {"world": "w"}, "spec.validator"),
         ("MembershipKey", {"world": "w", "purpose": "Governance", "validator": "v"}, "spec.validator"),
         ("MembershipKey", {"world": "w", "validator": "v", "generation": 0}, "spec.generation"),
-        ("MembershipKey", {"world": "w", "validator": "v", "algorithm": "RSA"}, "spec.algorithm"),
         ("MembershipKey", {"world": "w", "validator": "v", "rotation": {"interval": "47h"}}, "spec.rotation.interval"),
         ("MembershipKey", {"world": "w", "validator": "v", "revoked": [{"keyId": "x"}]}, "spec.revoked[0].keyId"),
         (
@@ -150,16 +150,44 @@ def test_metadata_set_by_the_api_server_is_parsed() -> None:
     assert (parsed.metadata.uid, parsed.metadata.generation, parsed.metadata.deleting) == ("u", 7, True)
 
 
+@pytest.mark.parametrize(
+    ("kind", "stored", "current"),
+    [
+        ("World", {"storage": {"snapshotChunkBytes": 4096, "retainSnapshots": 3}}, {"storage": {"retainSnapshots": 3}}),
+        ("World", {"revocation": {"autoRevokeMissingKeys": False}}, {"revocation": {}}),
+        ("World", {"genesis": {"parameters": {"tax": 3}, "rules": 7}}, {"genesis": {"rules": 7}}),
+        ("MembershipKey", {"world": "w", "validator": "v", "algorithm": "Ed25519"}, {"world": "w", "validator": "v"}),
+    ],
+)
+def test_retired_fields_are_discarded(kind: str, stored: dict[str, Any], current: dict[str, Any]) -> None:
+    given, expected = manifest(kind, "w", stored), manifest(kind, "w", current)
+    before = copy.deepcopy(given)
+    assert without_retired_fields(given) == expected
+    assert parse_manifest(given) == parse_manifest(expected)
+    assert given == before
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "field"),
+    [
+        ("Validator", {"world": "w", "algorithm": "Ed25519"}, "spec.algorithm"),
+        ("World", {"snapshotChunkBytes": 4096}, "spec.snapshotChunkBytes"),
+        ("World", {"storage": "snapshotChunkBytes"}, "spec.storage"),
+    ],
+)
+def test_a_retired_name_is_discarded_only_at_its_place(kind: str, spec: dict[str, Any], field: str) -> None:
+    with pytest.raises(InvalidManifest) as caught:
+        parse_manifest(manifest(kind, "w", spec))
+    assert caught.value.field == field
+
+
 def test_ineffective_fields_are_reported_only_when_set() -> None:
     assert ineffective_fields(world(gateway={"rateLimit": {"requestsPerSecond": 5}})) == []
     genesis = {
         "modules": [{"moduleId": "m", "version": "1", "artifact": {"blob": "0" * 64}}],
         "state": {"blob": "0" * 64},
-        "parameters": {"a": 1},
     }
-    assert ineffective_fields(world(observers={"replicas": 1}, genesis=genesis)) == [
-        "spec.genesis.parameters",
-    ]
+    assert ineffective_fields(world(observers={"replicas": 1}, genesis=genesis)) == []
     assert ineffective_fields(validator("v")) == []
     assert ineffective_fields(validator("v", roles=["storage", "observer"])) == ["spec.roles"]
 

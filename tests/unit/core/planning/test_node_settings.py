@@ -85,16 +85,20 @@ def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
 def test_settings_use_the_manifest_notation() -> None:
     replay = {"interval": "1m30s", "suspend": True}
     sinks = [{"log": {}}, {"webhook": {"url": "http://alerts.example"}}]
-    document = {"revocation": {"autoRevokeMissingKeys": False, "delivery": {"sinks": sinks}}, "replay": replay}
+    document = {"revocation": {"reconcileInterval": "5s", "delivery": {"sinks": sinks}}, "replay": replay}
     assert NodeSettings.from_dict(document).to_dict() == document
     assert NodeSettings().to_dict() == {}
 
 
-def test_two_fields_are_also_read_and_written_in_their_legacy_location() -> None:
-    released = {"republishInterval": "7s", "objectStore": {"bucket": "worlds"}}
-    settings = NodeSettings.from_dict(released)
-    assert (settings.network.republish_interval_ms, settings.storage.object_store.bucket) == (7_000, "worlds")
-    assert settings.to_dict().items() >= released.items()
+def test_two_fields_are_read_at_the_top_level_of_stored_settings_and_written_only_in_their_sections() -> None:
+    settings = NodeSettings.from_dict({"republishInterval": "7s", "objectStore": {"bucket": "worlds"}})
+    expected = {"network": {"republishInterval": "7s"}, "storage": {"objectStore": {"bucket": "worlds"}}}
+    assert settings.to_dict() == expected
+
+
+def test_stored_settings_with_retired_fields_are_read() -> None:
+    stored = {"revocation": {"autoRevokeMissingKeys": False}, "storage": {"snapshotChunkBytes": 4096}}
+    assert NodeSettings.from_dict(stored) == NodeSettings()
 
 
 def test_unknown_fields_are_ignored_at_any_depth() -> None:
