@@ -90,7 +90,7 @@ AREAS = {
         "unit/operator/test_offline_governance.py",
         "unit/supervisor/",
     ),
-    "edits": ("e2e/test_halted_by_scaling.py", "e2e/test_random_edits.py", "simulation/control/"),
+    "edits": ("e2e/test_new_keys.py", "e2e/test_random_edits.py", "simulation/control/"),
     "rules": (
         "compat/test_execution.py",
         "e2e/test_gitops.py",

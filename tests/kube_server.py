@@ -18,17 +18,21 @@ from typing import Any
 
 from aiohttp import web
 
+from agentworld_client import keys
 from agentworld_client.errors import GatewayError
+from agentworld_client.signed_status import NONCE_HEADER, sign_status
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.ids import peer_id_of
 from agentworld_core.messages import Directory, Revocation
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KINDS, Query
 from agentworld_operator.plan.files import HTTP_PORT
 from tests.unit.operator.fake_kube import FakeKube, matches
-from tests.unit.operator.fake_nodes import FakeNodes
+from tests.unit.operator.fake_nodes import FakeNodes, read_key
 
 ROOTS = {kind: "/api/v1" if it.api_version == "v1" else f"/apis/{it.api_version}" for kind, it in KINDS.items()}
+_FOLLOWER_IDENTITY = keys.generate()
 STEPS_TO_CONVERGE = 4
 """The number of simulation steps that the nodes need to apply a change."""
 
@@ -191,8 +195,8 @@ class NodeServer:
         self._version = 0
         self._steps_left = 0
         """The number of steps left until the nodes have converged."""
-        self._status_cache: dict[str, tuple[int, str]] = {}
-        """The cached status JSON of each node, with the height at which it was computed."""
+        self._status_cache: dict[str, tuple[int, dict[str, Any]]] = {}
+        """The cached status of each node, with the height at which it was computed."""
         self._runner: web.AppRunner | None = None
 
     async def step(self) -> None:
@@ -233,6 +237,18 @@ class NodeServer:
         finally:
             await self._runner.cleanup()
 
+    async def _status(self, nodes: FakeNodes, host: str, *, nonce: str) -> dict[str, Any]:
+        """Return the status of a node, which is signed if the request has a nonce."""
+        height, status = self._status_cache.get(host, (-1, {}))
+        if height != nodes.height:
+            status = await nodes.status(host)
+            self._status_cache[host] = (nodes.height, status)
+        if not nonce:
+            return status
+        pem = next((node.identity for node in nodes.nodes.values() if node.address == host.partition(":")[0]), b"")
+        identity = read_key(pem) if pem else _FOLLOWER_IDENTITY
+        return sign_status({**status, "peer_id": peer_id_of(identity.public_key)}, nonce, identity)
+
     async def _answer(self, request: web.Request) -> web.Response:
         host, path = str(request.headers["Host"]), request.path
         nodes = next(it for it in self.worlds if host.startswith(f"{it.network}."))
@@ -241,11 +257,7 @@ class NodeServer:
             self._steps_left = STEPS_TO_CONVERGE
         try:
             if path == "/v1/status":
-                height, text = self._status_cache.get(host, (-1, ""))
-                if height != nodes.height:
-                    text = json.dumps(await nodes.status(host))
-                    self._status_cache[host] = (nodes.height, text)
-                return web.json_response(text=text)
+                return web.json_response(await self._status(nodes, host, nonce=request.headers.get(NONCE_HEADER, "")))
             if path == "/control/v1/directories":
                 await nodes.publish_directory(host, decode(Directory, data))
                 return web.json_response({})

@@ -28,11 +28,9 @@ def sign_status(document: dict[str, Any], nonce: str, identity: Signer) -> dict[
 def open_status(answer: dict[str, Any], nonce: str) -> tuple[dict[str, Any], str]:
     """Verify a signed status response against the request's nonce, and return the document and the signer's peer id.
 
-    A node of an older release does not sign. Its response is returned unchanged, with an empty peer id. Raises
-    InvalidSignature if the signature is invalid, or if the signer is not the node that the document names.
+    Raises InvalidSignature if the response is unsigned, if the signature is invalid, or if the signer is not the node
+    that the document names.
     """
-    if "signed" not in answer:
-        return answer, ""
     try:
         key, signature = bytes.fromhex(answer["public_key"]), bytes.fromhex(answer["signature"])
         text = str(answer["signed"])

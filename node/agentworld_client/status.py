@@ -2,7 +2,7 @@
 
 Nodes write the document, and the operator and the supervisor act on it. Each dataclass field declares its JSON path and
 its parser, so that writing and reading cannot disagree. Parsing never fails: a missing or malformed value becomes the
-field's default, and texts and lists are truncated, because the node may be old or faulty.
+field's default, and texts and lists are truncated, because the node may be faulty or of another release.
 """
 
 from __future__ import annotations
@@ -15,11 +15,9 @@ from typing import Any, TypeVar
 
 from agentworld_client.clock_skew import ClockSkew, find_skews
 from agentworld_client.disk_time import shortest_time_left
-from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.consensus.status import ProgressVerdict, world_verdict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import is_hash, is_key_id
-from agentworld_core.instances import ORIGINAL_ALIVE, REPLACED
 from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
 from agentworld_core.terminal import printable
@@ -29,7 +27,7 @@ ISSUER_PENDING = "pending"
 IN_SYNC, LAGGING, SYNCING = "in_sync", "lagging", "syncing"
 """A node's sync states: at the head, behind the head, or still waiting for the first response from a peer."""
 
-# Beginnings of ``sync.reason``. Nodes before 0.6.0 report no ``sync.kind``, so these texts must stay.
+# Beginnings of ``sync.reason``.
 STOPPING = "stopping"
 NO_PEER = "no peer is connected"
 NOT_COMPARED = "it has not compared its revocations with a quorum of the members yet"
@@ -52,13 +50,6 @@ class SyncKind(enum.StrEnum):
     VOTES_LOST = enum.auto()
     LACKS_OLD_BLOCKS = enum.auto()
 
-
-_REASONS_OF_OLDER_NODES = {
-    SyncKind.STOPPING: (STOPPING,),
-    SyncKind.DUPLICATE: (ORIGINAL_ALIVE, REPLACED),
-    SyncKind.NO_QUORUM: (NO_PEER, NOT_COMPARED),
-    SyncKind.VOTES_LOST: (VOTE_RECORD_LOST,),
-}
 
 MAX_MISSED_BLOCKS = 8
 """A gateway may miss this many blocks when the validators fail. If it misses more, the world runs without it."""
@@ -271,7 +262,7 @@ class MemberSeen:
     clock_offset_ms: int | None = _json_field(_offset)
     """The milliseconds by which the member's clock is ahead of this node's.
 
-    None if the member is not connected, or runs version 0.1.0.
+    None if the member is not connected.
     """
     other_genesis_hash: str = _json_field(_hash)
     """The genesis hash that it last reported, if that differs from this node's."""
@@ -433,11 +424,11 @@ class NodeStatus:
     peer_id: str = _json_field(_text)
     version: str = _json_field(_text)
     rules: int = _json_field(_number)
-    """The highest protocol version that the node supports; earlier releases do not report it."""
+    """The highest protocol version that the node supports."""
     data_format: int = _json_field(_number)
-    """The format of its data directory; 0.1.0 does not report it."""
+    """The format of its data directory."""
     engine: str = _json_field(_engine)
-    """The WebAssembly engine and the CPU, such as ``wasmtime 51.0.0 on x86_64``; 0.3.0 does not report it."""
+    """The WebAssembly engine and the CPU, such as ``wasmtime 51.0.0 on x86_64``."""
     engine_problem: str = _json_field(_sentence)
     """Why the engine has failed its test at the start of the node, which then cannot run modules."""
     genesis_hash: str = _json_field(_hash)
@@ -450,7 +441,7 @@ class NodeStatus:
     pending: Epoch | None = _json_field(_pending, "pending_directory")
     """The next membership directory, if a block has announced one."""
     upgrade_due: bool = _json_field(_flag)
-    """Whether the node's next block raises the world's protocol version; 0.3.0 does not report it."""
+    """Whether the node's next block raises the world's protocol version."""
     revoked_set_hash: str = _json_field(_hash, "revocations.set_hash")
     revoked: tuple[str, ...] = _json_field(_key_ids, "revocations.key_ids")
     """The revoked keys. From protocol version 7, old ones are left out; ``revoked_count`` counts them too."""
@@ -467,7 +458,7 @@ class NodeStatus:
     sync_state: str = _json_field(_text, "sync.state")
     sync_reason: str = _json_field(_sentence, "sync.reason", nullable=True)
     sync_kind: str = _json_field(_sentence, "sync.kind", nullable=True)
-    """The ``SyncKind`` of the reason. Use ``is_out_of_sync``, which also works for nodes that do not report it."""
+    """The ``SyncKind`` of the reason."""
     lag: int = _json_field(_number, "sync.lag")
     behind: bool = _json_field(_flag, "sync.behind")
     """Whether the node may lack the latest blocks. It can also be out of sync because it lacks old ones."""
@@ -484,13 +475,13 @@ class NodeStatus:
     """
     mempool_actions: int = _json_field(_number, "mempool.actions")
     throttled_players: tuple[str, ...] = _json_field(_texts, "mempool.throttled_players")
-    """The first 64 players whose actions wait for a turn after expensive calls; 0.4.0 does not report them."""
+    """The first 64 players whose actions wait for a turn after expensive calls."""
     connected_peers: tuple[str, ...] = _json_field(_texts, "peers.connected")
     expected_peers: int = _json_field(_number, "peers.expected")
     link_problem: str = _json_field(_sentence, "peers.link_problem")
     """The slow links that delay the node's blocks, with their figures; empty if the node has found none."""
     members: tuple[MemberSeen, ...] = _json_field(_members_seen)
-    """The other members of the active membership directory; earlier releases report none."""
+    """The other members of the active membership directory."""
     storage_state: str = _json_field(_text, "storage.state")
     storage_used_percent: int = _json_field(_number, "storage.used_percent")
     """The usage of the disk that holds the data directory; 0 if unknown."""
@@ -520,7 +511,7 @@ class NodeStatus:
     bucket_needed_ms: int = _json_field(_number, "storage.bucket_needed_ms")
     """The estimated time until it has them; 0 if unknown, or while it makes no progress."""
     recovery_point_ms: int = _json_field(_number, "storage.recovery_point_ms")
-    """The longest time that a block waits for its upload; 0 if the node has no bucket, or runs 0.3.0 or earlier."""
+    """The longest time that a block waits for its upload; 0 if the node has no bucket."""
     bucket_other_worlds: tuple[str, ...] | None = _json_field(_hashes_or_none, "storage.bucket_other_worlds")
     """The genesis hashes of other worlds of this name in the bucket; None if the node has not listed the bucket."""
     state_bytes: int = _json_field(_number, "state.bytes")
@@ -528,11 +519,11 @@ class NodeStatus:
     state_limit_bytes: int = _json_field(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
     fuel_limit: int = _json_field(_number, "fuel.limit")
-    """The world's fuel limit; 0 if the node does not execute blocks, or runs version 0.4.0 or earlier."""
+    """The world's fuel limit; 0 if the node does not execute blocks."""
     fuel_uses: tuple[FuelUse, ...] = _json_field(_fuel_uses, "fuel.modules")
     open_proposals: tuple[OpenProposal, ...] = _json_field(_proposals)
     modules: tuple[ActiveModule, ...] | None = _json_field(_modules)
-    """The active modules; None if the node does not execute blocks, or runs version 0.2.0 or earlier."""
+    """The active modules; None if the node does not execute blocks."""
     evidence: tuple[EvidenceSummary, ...] = _json_field(_evidence)
     alerts: AlertsState = _json_field(_parser_for(AlertsState))
     access_revision: str = _json_field(_text)
@@ -542,7 +533,7 @@ class NodeStatus:
     unrecorded_bans: tuple[UnrecordedBan, ...] = _json_field(_bans)
     """The bans for which the control plane has yet to revoke player tokens."""
     settings_revision: str = _json_field(_text)
-    """The revision of the settings that the node has loaded; empty if they have none, or if its release reports none.
+    """The revision of the settings that the node has loaded; empty if they have none.
 
     The ``bucket_`` fields describe the bucket and the key backup of these settings.
     """
@@ -559,9 +550,7 @@ class NodeStatus:
 
     def is_out_of_sync(self, kind: SyncKind) -> bool:
         """Return whether the node is out of sync for this kind of reason."""
-        if self.sync_kind:
-            return self.sync_kind == kind
-        return self.sync_reason.startswith(_REASONS_OF_OLDER_NODES.get(kind, ()))
+        return self.sync_kind == kind
 
     @property
     def clock_skews(self) -> list[ClockSkew]:
@@ -597,19 +586,11 @@ class NodeStatus:
                 value = value or None
             part = document.setdefault(group, {}) if group else document
             part[name] = list(value) if isinstance(value, tuple) else value
-        # Programs compare whole documents, so the keys that earlier releases lack appear only with a value.
-        for part, name in (
-            (document, "settings_revision"),
-            (document["sync"], "kind"),
-            (document["storage"], "bucket_needs_takeover"),
-        ):
-            if not part[name]:
-                del part[name]
         return document
 
     @classmethod
     def from_json(cls, data: object) -> NodeStatus:
-        """Parse the status document of a node of any release. A missing or malformed field gets its default."""
+        """Parse the status document of a node. A missing or malformed field gets its default."""
         return _parser_for(cls)(data)
 
 
@@ -717,15 +698,9 @@ def _late_backup_reason(statuses: Iterable[NodeStatus]) -> str:
     return reasons[0] if reasons and all(reasons) else ""
 
 
-def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list[str]:
-    """Return the sorted ids of the members that can be relied on to vote, according to any node that is in sync.
-
-    A node of an earlier release reports only its connections, so its connected members are counted instead.
-    """
-    synced = [status for status in statuses if status.in_sync]
-    peers = {peer_id for status in synced if not status.members for peer_id in status.connected_peers}
-    connected = [member.member_id for member in (directory.members if directory else ()) if member.peer_id in peers]
-    return sorted({*connected, *(item.node_id for status in synced for item in status.members if item.in_step)})
+def in_step(statuses: Iterable[NodeStatus]) -> list[str]:
+    """Return the sorted ids of the members that can be relied on to vote, according to any node that is in sync."""
+    return sorted({item.node_id for status in statuses if status.in_sync for item in status.members if item.in_step})
 
 
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:

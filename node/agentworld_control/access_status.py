@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.status import ISSUER_PENDING
@@ -18,7 +18,6 @@ from agentworld_core.access import ServerCertificate
 from agentworld_core.manifests.world_spec import WorldSpec
 
 FAULT_REASONS = (
-    reasons.IMAGE_TOO_OLD,
     reasons.TOKEN_UNUSABLE,
     reasons.ISSUER_UNAVAILABLE,
     reasons.CERTIFICATE_UNUSABLE,
@@ -39,15 +38,13 @@ def access_conditions(
     revisions: Revisions,
     *,
     now_ms: int,
-    too_old: Collection[str] = (),
     issuer_problems: Mapping[str, str] | None = None,
 ) -> list[Condition]:
     """Return AccessApplied, and CertificateValid if the world uses TLS.
 
-    ``too_old`` names the nodes whose image cannot enforce a policy. ``issuer_problems`` has the ``issuer_problem``
-    that each node reports, by name.
+    ``issuer_problems`` has the ``issuer_problem`` that each node reports, by name.
     """
-    applied = _check_applied(spec, plan, revisions, too_old, issuer_problems or {})
+    applied = _check_applied(spec, plan, revisions, issuer_problems or {})
     if plan.policy.tls is None:
         return [applied]
     return [applied, _check_certificate(plan.policy.tls, plan.certificate_reason, now_ms=now_ms)]
@@ -97,26 +94,17 @@ def _check_applied(
     spec: WorldSpec,
     plan: AccessPlan,
     revisions: Revisions,
-    too_old: Collection[str],
     issuer_problems: Mapping[str, str],
 ) -> Condition:
     kind = reasons.ACCESS_APPLIED
     unprotected = sorted(name for name, revision in revisions.items() if revision == "")
     behind = sorted(name for name, revision in revisions.items() if revision and revision != plan.policy.revision)
     silent = sorted(name for name, revision in revisions.items() if revision is None)
-    if too_old:
-        message = (
-            f"the image of {listing(sorted(too_old))} is too old for TLS, tokens and a closed peer network, so the"
-            " world is not protected. Set a newer image, or remove spec.image to use the operator's default"
-        )
-        return false(kind, reasons.IMAGE_TOO_OLD, message)
     waits = []
     if unprotected:
         waits.append(f"{listing(unprotected)} must restart, and until then every client is admitted there")
     if behind:
         waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
-    if behind and plan.policy.revocations is not None:
-        waits.append("a node of release 0.3.0 accepts revoked player tokens until it is upgraded")
     if plan.policy.peers != spec.network.peers:
         waits.append("the peer network stays open until all gateways and observers have restarted")
     if fetching := sorted(name for name, problem in issuer_problems.items() if problem == ISSUER_PENDING):

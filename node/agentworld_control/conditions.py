@@ -361,9 +361,15 @@ REMOVAL_REFUSED = "RemovalRefused"
 #: Action: Bring the validators back online, or revert the change.
 CHANGE_REFUSED = "ChangeRefused"
 
-#: A protocol upgrade is waiting for validators that are not running, or that run an older release.
+#: A protocol upgrade is waiting for validators that are not running, or whose release lacks that version.
 #: Action: Start or upgrade these validators. See docs/operations/upgrades.md.
 UPGRADE_PENDING = "UpgradePending"
+
+#: Some pods run a release that cannot be upgraded by a rolling update. They keep running, and the operator neither
+#: replaces nor creates a pod.
+#: Action: Set `spec.hibernated` to true, wait until the pods have stopped, and set it back. If `spec.image` names that
+#: release, change it first. See docs/operations/upgrades.md.
+HIBERNATION_REQUIRED = "HibernationRequired"
 
 #: A governance proposal in a shared world is waiting for its next step.
 #: Action: Run the command in the message. See docs/guides/deploying-rules.md.
@@ -599,11 +605,6 @@ TOKEN_UNUSABLE = "TokenUnusable"  # noqa: S105 - a reason, not a secret
 #: Action: Correct the issuer's URL, `spec.trust.caBundle` or the network, or wait until the issuer is back.
 #: Event: Warning.
 ISSUER_UNAVAILABLE = "IssuerUnavailable"
-
-#: The image of some nodes is from a release without TLS and access control.
-#: Action: Set a newer image, or remove `spec.image`.
-#: Event: Warning.
-IMAGE_TOO_OLD = "ImageTooOld"
 
 #: The Secret of `spec.gateway.tls` is missing, or does not hold a certificate and its private key. The last usable
 #: certificate is served. Without one, gateways and observers accept no clients.

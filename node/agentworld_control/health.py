@@ -65,7 +65,7 @@ def is_expected(condition: Mapping[str, Any]) -> bool:
     return (_HEALTHY_STATUS | _OPTIONAL_HEALTHY_STATUS).get(str(condition["type"]), status) == status and not needs_user
 
 
-_NODE_DEPENDENT_TYPES = (
+NODE_DEPENDENT_TYPES = (
     reasons.READY,
     reasons.QUORUM_AVAILABLE,
     reasons.MOVING,
@@ -90,7 +90,7 @@ def mark_unobserved(
     This is for a reconcile that cannot poll the nodes. Conditions that report a fault are not returned, so the fault
     stays visible.
     """
-    healthy = [kind for kind in _NODE_DEPENDENT_TYPES if before.get(kind, {}).get("status") == TRUE]
+    healthy = [kind for kind in NODE_DEPENDENT_TYPES if before.get(kind, {}).get("status") == TRUE]
     return [unknown(kind, reason, message) for kind in healthy]
 
 
@@ -175,7 +175,7 @@ def evaluate_health(
         *findings,
         *health_checks.check_ready(now, quorum),
         *health_checks.check_moving(now),
-        *health_checks.check_alerts(now, before),
+        *health_checks.check_alerts(now),
         *health_checks.check_reachability(now),
         *check_modules(now.topology.world.spec, now.statuses, before),
     ]

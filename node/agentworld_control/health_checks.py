@@ -660,24 +660,16 @@ def describe_unknown_keys(key_ids: Sequence[str]) -> str:
     return f"{message}. Run `agentworld keys list` to see the key IDs. {agents}"
 
 
-def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+def check_alerts(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield AlertsDelivered as False if the validators cannot deliver alerts to a receiver, such as a webhook.
 
     Either a secret that the receiver needs is missing, or deliveries have failed and the alerts are kept as dead
-    letters. ``before`` has the last written conditions, which matter only for nodes of older releases.
+    letters.
     """
     if observed.missing_secrets:
         message = f"{_joined(observed.missing_secrets)}. Alerts are queued, and are delivered when the entry exists"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, message)
-    # Releases up to 0.4 count dead letters as pending while they replay them. Keep the condition False meanwhile.
-    was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
-    older_releases = ("0.1.", "0.2.", "0.3.", "0.4.")
-    older = {name for name, status in observed.statuses.items() if status.version.startswith(older_releases)}
-    affected = [
-        name
-        for name, (dead, pending) in observed.dead_letters.items()
-        if dead or (was_growing and pending and name in older)
-    ]
+    affected = [name for name, dead in observed.dead_letters.items() if dead]
     if affected:
         # Name the sinks but do not quote their errors, which may change with every retry and so change the condition.
         refusing = sorted({name for item in observed.statuses.values() for name in item.alerts.refusing})

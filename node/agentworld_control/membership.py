@@ -260,7 +260,7 @@ class _MembershipReconciler:
         statuses = self._observation.statuses
         local = [node.node_id for node in self._validators if result.can_vote(node, statuses.get(node.name))]
         # The statuses do not show a revocation that this reconcile has just sent.
-        voters = {*local, *self._remote_reports(current)} & set(members_with_valid_key(current, result.statements))
+        voters = {*local, *self._remote_reports()} & set(members_with_valid_key(current, result.statements))
         has_quorum = is_quorum(current, voters)
         return replace(
             result,
@@ -419,9 +419,9 @@ class _MembershipReconciler:
         """Return the IDs of the validators that are in sync. A validator counts even if it is no member yet."""
         reports = {node.node_id: self._reports[node.name] for node in self._validators if node.name in self._reports}
         local = [name for name, report in reports.items() if report.in_sync and is_heard(current, name, report.peer_id)]
-        return [*local, *self._remote_reports(current)]
+        return [*local, *self._remote_reports()]
 
-    def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
+    def _remote_reports(self) -> dict[str, NodeReport]:
         """Return a synthetic report for each remote member that a local node sees as in sync, by member ID.
 
         Remote nodes are not polled, so each report takes the highest epoch among the local nodes that see the member.
@@ -429,7 +429,7 @@ class _MembershipReconciler:
         return {
             name: NodeReport(epoch=status.directory.epoch, in_sync=True)
             for status in sorted(self._observation.statuses.values(), key=lambda status: status.directory.epoch)
-            for name in in_step([status], current)
+            for name in in_step([status])
             if name in self._remote_members
         }
 
@@ -628,7 +628,7 @@ class _MembershipReconciler:
             topology=self._topology,
             current=current,
             pending=result.pending,
-            reports=self._remote_reports(current) | {node.node_id: reports[node.name] for node in local_nodes},
+            reports=self._remote_reports() | {node.node_id: reports[node.name] for node in local_nodes},
             rings={
                 name: replace(self._backend.ring(name), active_key_id=result.active[name])
                 for name in self._keys

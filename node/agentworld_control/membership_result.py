@@ -188,4 +188,4 @@ class MembershipResult:
 
     def present_elsewhere(self, statuses: Iterable[NodeStatus]) -> list[str]:
         """Return the sorted ids of the members that others run and that our nodes' statuses report as in sync."""
-        return [member_id for member_id in in_step(statuses, self.directory) if member_id in self.elsewhere]
+        return [member_id for member_id in in_step(statuses) if member_id in self.elsewhere]

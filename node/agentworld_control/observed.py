@@ -28,7 +28,7 @@ _NO_BACKUP = {name: value for name, value in vars(NodeStatus()).items() if name.
 
 def about_backup_of(status: NodeStatus, revision: str) -> NodeStatus:
     """Return a node's status without its statements about the bucket, if its settings have another backup."""
-    if not status.settings_revision or is_same_backup(status.settings_revision, revision):
+    if is_same_backup(status.settings_revision, revision):
         return status
     # The blocks that a restored node still needs are in the bucket of the restore, which the spec does not change.
     needed = {"bucket_needed_blocks": status.bucket_needed_blocks, "bucket_needed_ms": status.bucket_needed_ms}
@@ -60,8 +60,8 @@ class ObservedWorld(Observation):
     """The (validator ID, key ID) pairs that have provably signed two conflicting votes."""
     missing_secrets: tuple[str, ...] = ()
     """One message for each secret that an alert sink needs and that is missing."""
-    dead_letters: Mapping[str, tuple[int, int]] = dataclasses.field(default_factory=dict)
-    """The last reported numbers of undeliverable alerts (dead letters) and of pending alerts, by validator name."""
+    dead_letters: Mapping[str, int] = dataclasses.field(default_factory=dict)
+    """The last reported number of undeliverable alerts (dead letters), by validator name."""
     reached: int = 0
     """A block height that the world is known to have reached, or 0 before its first block."""
     restarting: Collection[str] = ()
@@ -221,9 +221,9 @@ class ObservedWorld(Observation):
         return {name: about_backup_of(status, self._settings_revision) for name, status in self.statuses.items()}
 
     def behind_settings(self) -> list[str]:
-        """Return the names of the nodes that run with earlier settings. Nodes before 0.6.0 report no revision."""
-        revisions = {name: status.settings_revision for name, status in self.statuses.items()}
-        return [name for name in self.listeners if revisions.get(name, "") not in ("", self._settings_revision)]
+        """Return the names of the nodes that run with earlier settings."""
+        behind = {name for name, status in self.statuses.items() if status.settings_revision != self._settings_revision}
+        return [name for name in self.listeners if name in behind]
 
     @property
     def validators(self) -> list[NodePlan]:

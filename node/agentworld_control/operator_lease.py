@@ -3,14 +3,11 @@
 LEASE = "operator.agentworld.dev"
 """The name of the Lease in every namespace that has Worlds.
 
-It cannot collide with a Validator's Lease, which has the Validator's name, because such names contain no dots.
+It cannot collide with a World's Leases, because their names contain no dots.
 """
 
 RENEWS_ON_DEMAND = "agentworld.dev/renews-on-demand"
-"""The annotation that names the holder, if it renews the Lease only while it changes something or when it is asked.
-
-Release 0.2.0 leaves the annotations as they are when it takes over. They apply only while this one names the holder.
-"""
+"""The annotation that names the holder, if it renews the Lease only while it changes something or when it is asked."""
 
 ELECTION = "agentworld.dev/election"
 """The annotation with the ``namespace/name`` of the Lease that the holder's installation renews all the time."""

@@ -236,7 +236,7 @@ class PartySignatureCollector(SignatureCollector):
                 try:
                     await self._backend.client(name).offer_draft(document)
                 except AgentWorldError as error:
-                    # A node that is one block ahead rejects the draft, and older releases do not gossip drafts.
+                    # A node that is one block ahead rejects the draft.
                     log.debug("node %s did not forward a governance document: %s", name, error)
 
     def _revocation_time(self, unsigned: Revocation, _requested_ms: int, revoked: Collection[str]) -> int:

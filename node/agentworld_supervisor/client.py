@@ -43,9 +43,7 @@ class ControlClient:
         RefusedManifests; none is applied then.
         """
         documents = [{"source": source, "manifest": document} for source, document in to_documents(manifests)]
-        body: dict[str, Any] = {"documents": documents, "dry_run": dry_run}
-        if prune:  # A supervisor of an earlier release rejects this field.
-            body["prune"] = True
+        body = {"documents": documents, "dry_run": dry_run, "prune": prune}
         response = await self._request("POST", "/v1/apply", body)
         return ApplyResult(tuple(Outcome(**item) for item in response["outcomes"]), tuple(response["notices"]))
 

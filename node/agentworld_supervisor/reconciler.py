@@ -282,7 +282,7 @@ class WorldReconciler:
             },
             # Alerts
             missing_secrets=missing_secrets,
-            dead_letters={name: (status.alerts.dead, status.alerts.pending) for name, status in statuses.items()},
+            dead_letters={name: status.alerts.dead for name, status in statuses.items()},
         )
 
     def _record_confirmations(self, observed: ObservedLocalWorld) -> None:
@@ -299,7 +299,7 @@ class WorldReconciler:
                 f"{status.node_id} is running a different world, with genesis hash {status.genesis_hash}",
             )
             for status in self._poller.reachable()
-            if status.genesis_hash not in ("", self._genesis_hash)
+            if status.genesis_hash != self._genesis_hash
         )
 
     def _update_reached_height(
@@ -395,7 +395,7 @@ class WorldReconciler:
         return Observation(
             topology=topology,
             genesis=self._world_dir.genesis(),
-            statuses={name: item for name, item in by_name.items() if item.genesis_hash in ("", self._genesis_hash)},
+            statuses={name: item for name, item in by_name.items() if item.genesis_hash == self._genesis_hash},
             peer_ids=self._peer_ids(topology),
             now_ms=unix_ms(),
             members_known_at=height_to_have(members_known_at, by_name.values(), topology.world.metadata.annotations),

@@ -1,17 +1,16 @@
 """Claim each namespace with a Lease, so that only one operator manages it, even if several installations watch it.
 
 Two active operators would overwrite each other's objects, and could sign two membership directories for the same epoch.
-An operator therefore changes a namespace only while it holds the Lease there. Release 0.2.0 follows the same rule, and
-renews its Leases all the time. This operator renews a Lease only while it has something to change, so that a quiet
-namespace costs no requests. In between, the Lease expires but keeps its holder, and the namespace stays *claimed*:
+An operator therefore changes a namespace only while it holds the Lease there. It renews a Lease only while it has
+something to change, so that a quiet namespace costs no requests. In between, the Lease expires but keeps its holder,
+and the namespace stays *claimed*:
 
 - The holder continues to poll the nodes and to publish their heights, until its watch shows another holder.
 - Another installation first asks whether the holder is alive, by setting an annotation on the Lease. The holder answers
   with a renewal. Without this question, two installations would take turns, and undo each other's work.
 - The next leader of the same installation takes over at once, because the ``election`` has stopped its predecessor.
-- Release 0.2.0 takes over an expired Lease without asking. That is safe too, and this operator then stands by.
 
-An operator whose roles allow no election renews all its Leases, as 0.2.0 does.
+An operator whose roles allow no election renews its Leases all the time.
 """
 
 from __future__ import annotations

@@ -115,14 +115,6 @@ def test_operator_knows_which_buckets_its_own_policy_allows(render: Render) -> N
     assert settings_of(render("", "networkPolicy.enabled=false")).object_store_ports is None
 
 
-@pytest.mark.slow
-def test_reused_values_of_an_older_chart_render_and_keep_the_disruption_budget(render: Render) -> None:
-    # With --reuse-values, Helm ignores the new chart's defaults, so the values that it has added are unset.
-    objects = render("", "operator.podDisruptionBudget=null", "networkPolicy.objectStoreTo=null")
-    assert only(objects, "PodDisruptionBudget")["spec"]["maxUnavailable"] == 1
-    assert settings_of(objects) == settings_of(render())
-
-
 def test_image_references_use_the_configured_registry_tag_and_digest(render: Render) -> None:
     deployment = only(render("full"), "Deployment")
     image = deployment["spec"]["template"]["spec"]["containers"][0]["image"]

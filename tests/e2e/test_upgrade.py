@@ -1,4 +1,4 @@
-"""Upgrade the chart from earlier releases, while a World is under load."""
+"""Upgrade the chart from the previous release while a World is under load, and from an older one with a stop."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from localcluster.pki import create_ca
-from localcluster.settings import folders
 from tests.e2e.kube import (
     IMAGES,
     REGISTRY,
@@ -23,10 +21,9 @@ from tests.e2e.kube import (
     Namespace,
     mirrored,
     own_container,
-    world,
 )
 from tests.e2e.plugin import run_plugin
-from tests.e2e.test_faults import checked_traffic, wait_for_commit
+from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.test_restore import PORT
 from tests.e2e.test_roll import uids, wait_rolled
 from tests.e2e.town import BackedUpTown, Town
@@ -37,6 +34,7 @@ from tests.releases import extract_release
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 WORLD = "gitops/world.yaml"
+PREVIOUS_RELEASE, UNSUPPORTED_RELEASE = "5276d2dc", "bb75b01a"
 
 
 @pytest.fixture
@@ -55,8 +53,6 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
     subprocess.run([release / "hack/cluster/cluster", "image", "--tag", commit, *IMAGES], check=True)
     old.tool("down", "--purge")
     try:
-        if cluster.provider == "local":  # operators up to 0.4.0 refuse its default CA
-            create_ca(folders(old.name).pki, has_key_usage=True)
         old.tool("up")
         old.load_mirrored(*IMAGES.values(), *(image.replace(VERSION, commit) for image in IMAGES.values()))
         old.make_untidy()
@@ -67,32 +63,6 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
         yield old
     finally:
         old.tool("down", "--purge")
-
-
-@pytest.mark.parametrize("commit", ["25bdcd97"])
-def test_chart_upgrade_loses_no_action_and_enables_world_modules(old_cluster: Cluster, tmp_path: Path) -> None:
-    namespace = Namespace(old_cluster, "upgrade")
-    namespace.create()
-    namespace.apply(world("town", validators={"replicas": 4}))
-    town = Town(namespace, tmp_path / "repository")
-    town.wait_ready()
-    genesis_hash, old_pods = town.status["genesisHash"], uids(town)
-
-    with checked_traffic(town) as traffic:
-        old_cluster.install()
-        seconds = wait_rolled(town, old_pods)
-        town.wait_ready()
-    print(f"rolled out in {seconds:.0f} s, with {len(traffic.committed)} acknowledged actions")
-    assert traffic.refused == []
-    assert town.status["genesisHash"] == genesis_hash
-    images = {own_container(namespace.get("pod", name))["image"] for name in town.validators()}
-    assert images == {mirrored(IMAGES["node"])}
-
-    with town.under_load():
-        town.edit(WORLD, "replicas: 1", "replicas: 4")
-        town.wait_module()
-        assert town.harvest("first") == 1
-    town.verify_replay()
 
 
 @pytest.fixture
@@ -122,22 +92,37 @@ def print_ticket(town: Town, release: Path, directory: Path) -> str:
     return json.loads(output)["tickets"][0]["token"]
 
 
-@pytest.mark.parametrize(("commit", "protocol"), [("d09390d0", 6), ("bb75b01a", 7)])
-def test_protected_town_loses_nothing_in_upgrades_of_software_and_protocol_and_restores_afterward(
-    protected_town: BackedUpTown, release: Path, protocol: int, tmp_path: Path
+def node_pods(town: Town) -> dict[str, str]:
+    """Return the image of each validator and gateway, by the uid of its pod."""
+    return {
+        pod["metadata"]["uid"]: own_container(pod)["image"]
+        for pod in town.namespace.find("pods", "agentworld.dev/world=town")
+        if pod["metadata"]["labels"].get("app.kubernetes.io/component") in ("validator", "gateway")
+    }
+
+
+def wait_for_current_image(town: Town) -> None:
+    def is_upgraded() -> bool:
+        has_all_votes = town.status["validators"].get("summary") == "4/4"
+        return has_all_votes and set(node_pods(town).values()) == {mirrored(IMAGES["node"])}
+
+    town.wait("all nodes run the current image", is_upgraded)
+    town.wait_ready()
+
+
+@pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
+def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterward(
+    protected_town: BackedUpTown, release: Path, tmp_path: Path
 ) -> None:
     town, namespace = protected_town, protected_town.namespace
     genesis_hash, old_pods, module = town.status["genesisHash"], uids(town), town.module()["version"]
-    assert town.read("value", "rules") == {"number": protocol}
     ticket = print_ticket(town, release, tmp_path)
 
     with town.under_load() as traffic, Traffic(town.url, **{**town.credentials, "token": ticket}) as player:
         wait_for_commit(town, player)
         namespace.cluster.install()
         seconds = wait_rolled(town, old_pods)
-        town.wait_ready()
-        town.edit(WORLD, "spec:\n", "spec:\n  governance: {rules: 7}\n")
-        town.wait("the world has version 7", lambda: town.read("value", "rules") == {"number": 7})
+        wait_for_current_image(town)
         wait_for_commit(town, player)
         assert town.harvest("upgraded") == 1
     print(f"rolled out in {seconds:.0f} s, with {len(traffic.committed + player.committed)} acknowledged actions")
@@ -153,8 +138,44 @@ def test_protected_town_loses_nothing_in_upgrades_of_software_and_protocol_and_r
     town.wait("all validators have the history", lambda: town.status["storage"]["holders"] >= 4)
 
     assert (town.status["genesisHash"], town.module()["version"]) == (genesis_hash, module)
-    assert town.read("value", "rules") == {"number": 7}
     assert town.goods("upgraded") == town.harvest("restored") == 1
     town.verify_replay()
     for sender in (traffic, player):
         assert_in_order(town.url, sender.committed, **town.credentials)
+
+
+@pytest.mark.parametrize("commit", [UNSUPPORTED_RELEASE])
+def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes_with_its_data(
+    protected_town: BackedUpTown,
+) -> None:
+    town, namespace = protected_town, protected_town.namespace
+    town.wait("all validators vote", lambda: town.status["validators"].get("summary") == "4/4")
+    genesis_hash, old_pods, module = town.status["genesisHash"], node_pods(town), town.module()["version"]
+
+    def has_condition(kind: str, status: str, reason: str) -> bool:
+        condition = namespace.condition("aw", "town", kind)
+        return (condition.get("status"), condition.get("reason")) == (status, reason)
+
+    with town.under_load() as traffic:
+        namespace.cluster.install()
+        # Stalled follows after a grace period, in which a rolling update would have started.
+        town.wait("the status asks for a hibernation", lambda: has_condition("Stalled", "True", "HibernationRequired"))
+        assert town.harvest("before") == 1
+    assert traffic.refused == []
+    assert node_pods(town) == old_pods
+    assert has_condition("Degraded", "True", "HibernationRequired")
+    message = namespace.condition("aw", "town", "Degraded")["message"]
+    assert "release 0.5.0" in message
+    assert "spec.hibernated" in message
+
+    namespace.patch("aw", "town", {"hibernated": True})
+    town.wait("the World is hibernated", lambda: has_condition("Reconciling", "False", "Hibernated"))
+    assert node_pods(town) == {}
+    namespace.patch("aw", "town", {"hibernated": False})
+    wait_for_current_image(town)
+    town.wait_module()
+
+    assert (town.status["genesisHash"], town.module()["version"]) == (genesis_hash, module)
+    assert town.harvest("after") == town.goods("before") == 1
+    assert_in_order(town.url, traffic.committed, **town.credentials)
+    town.verify_replay()

@@ -247,7 +247,7 @@ async def test_pod_created_during_the_reconcile_counts_as_restarting() -> None:
 
 async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> None:
     harness = await running(4)
-    stopping = {"sync_state": "lagging", "sync_reason": "stopping"}
+    stopping = {"sync_state": "lagging", "sync_reason": "stopping", "sync_kind": "stopping"}
     edit_statuses(harness, lambda status: stopping if status.node_id == "aurora-0" else {})
     await harness.once()
     assert condition(harness, "Degraded") == HEALTHY
@@ -256,7 +256,7 @@ async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> N
 @pytest.mark.slow
 async def test_quorum_loss_during_a_restart_does_not_degrade_the_world() -> None:
     harness = await running(3)
-    waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED}
+    waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED, "sync_kind": "no_quorum"}
     edit_statuses(harness, lambda _status: waiting if set(NAMES[:3]) - set(harness.nodes.nodes) else {})
     harness.kube.remove("Pod", "aurora-1")
     harness.nodes.step()

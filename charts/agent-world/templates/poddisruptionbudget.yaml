@@ -1,6 +1,5 @@
 {{- /* With a single replica, a PodDisruptionBudget would prevent its node from being drained. */}}
-{{- /* `helm upgrade --reuse-values` from a chart without this value leaves it unset. Those charts had the budget. */}}
-{{- if and (dig "podDisruptionBudget" true .Values.operator) (gt (int .Values.operator.replicas) 1) }}
+{{- if and .Values.operator.podDisruptionBudget (gt (int .Values.operator.replicas) 1) }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -38,7 +38,7 @@ class BackedUpKey:
 
     @property
     def needed_generations(self) -> list[KeyEntry]:
-        """The generations without the old public keys, of which an earlier release may have kept thousands."""
+        """The generations without the old public keys, of which a stored key ring may have thousands."""
         old_ids = self.ring.old_key_ids
         return [item for item in self.ring.generations if item.key_id not in old_ids or item.generation in self.signers]
 
@@ -97,7 +97,7 @@ class KeyBackup:
     def signed(self, signers: Collection[Signer], *, genesis_hash: str, made_ms: int) -> bytes:
         """Serialize the backup as JSON with the genesis hash, the creation time, and a signature from each signer.
 
-        A restore uses the signatures to verify the backup. Older releases, which do not check them, can still read it.
+        A restore uses the signatures to verify the backup.
         """
         document = self._document() | {"genesisHash": genesis_hash, "madeMs": made_ms}
         data = _signed_bytes(document)
@@ -299,7 +299,7 @@ def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
             signatures={key_id: bytes.fromhex(text) for key_id, text in document.pop("signatures").items()},
             signed=_signed_bytes(document),
         )
-    except (ValueError, LookupError, TypeError, AttributeError):  # older releases wrote unsigned backups
+    except (ValueError, LookupError, TypeError, AttributeError):  # the earliest stored backups are unsigned
         return DecryptedBackup(kept=backup)
 
 

@@ -109,12 +109,9 @@ def explain_missing_quorum(directory: Directory, *, present: Collection[str]) ->
 
 
 def is_heard(directory: Directory, node_id: str, peer_id: str) -> bool:
-    """Return whether a node's votes count. The other members drop the messages of an identity that is not listed.
-
-    A node of an older release reports an empty ``peer_id``.
-    """
+    """Return whether a node's votes count. The other members drop the messages of an identity that is not listed."""
     member = find_member(directory, node_id)
-    return member is None or not member.peer_id or peer_id in ("", member.peer_id) or is_quorum(directory, [node_id])
+    return member is None or not member.peer_id or peer_id == member.peer_id or is_quorum(directory, [node_id])
 
 
 def _update_member(member: Member, wanted: Member) -> Member:

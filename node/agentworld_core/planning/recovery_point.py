@@ -11,7 +11,7 @@ from agentworld_core.messages import Genesis
 DEFAULT_MS = 30_000
 FIRST_VERSION_WITH_DEFAULT = 6
 EARLIER_DEFAULT_MS = 10_000
-"""The default of a world that began with an earlier protocol version. Releases up to 0.3.0 always use this value."""
+"""The default of a world that began with an earlier protocol version."""
 
 
 def recovery_point_ms(configured_ms: int | None, genesis: Genesis) -> int:

@@ -167,7 +167,7 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
     nodes = [_validator_node(world, validator, key_names) for validator in all_validators]
     names = [validator.name for validator in all_validators]
     for kind, roles in FOLLOWERS.items():
-        # Skip the names that Validators use. An earlier release allowed a Validator to have a follower's name.
+        # Skip the names that Validators use. A stored Validator may have a follower's name.
         numbered_names = (f"{world.name}-{kind}-{number}" for number in itertools.count())
         free_names = (name for name in numbered_names if name not in names)
         replicas = itertools.islice(free_names, follower_spec(world, kind).replicas)
@@ -196,7 +196,7 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
         tolerates=tolerates,
         problems=(
             *_key_problems(world, all_validators, all_keys),
-            *_node_problems(world, nodes),
+            *_node_problems(nodes),
             *_party_problems(world, nodes, all_keys),
         ),
         warnings=tuple(warnings),
@@ -487,8 +487,8 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
         yield InvalidField(message, field="spec.governance.keys", remedy=remedy)
 
 
-def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:
-    """Yield errors for too few or too many voting validators, reserved node names and duplicate node ids."""
+def _node_problems(nodes: list[NodePlan]) -> Iterator[InvalidField]:
+    """Yield errors for too few or too many voting validators, and for duplicate node ids."""
     count = len([node for node in nodes if node.votes and not node.leaving])
     if not count:
         yield InvalidField(
@@ -505,13 +505,6 @@ def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField
             value=count,
             remedy=f"use at most {MAX_MEMBERS}",
         )
-    # Older nodes renew a Lease that is named after the node. It must not collide with one of the world's Leases.
-    lease_names = (f"{world.name}-sequencer", f"{world.name}-reconcile")
-    for name in [node.name for node in nodes]:
-        if name in lease_names or name.startswith(f"{world.name}-replay-"):
-            yield InvalidField(
-                "is reserved for a Lease of the World", field="metadata.name", value=name, remedy="use another name"
-            )
     ids = [node.node_id for node in nodes]
     for node_id in sorted(dict.fromkeys(ids)):
         if ids.count(node_id) > 1:

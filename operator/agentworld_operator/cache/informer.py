@@ -120,8 +120,7 @@ class Informer:
             log.log(level, "failed to watch %s, retrying: %s", self._query, describe_error(error), exc_info=is_internal)
         is_denied = self._rejections >= LASTING_REJECTIONS
         if is_denied and is_optional:
-            # The roles of release 0.2.0 allow listing routes, but not watching them.
-            self._version, self.is_synced = "", self.rejection is None
+            self._version, self.is_synced = "", False
             return UNAVAILABLE_RETRY_SECONDS
         # Without the cache, each reconcile would send further requests to an API server that is asking for fewer.
         if is_denied or (now - self._failing_since >= OUTAGE_SECONDS and status != 429):

@@ -19,17 +19,13 @@ from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import GROUP, Metadata
 from agentworld_operator.plan.helper_pods import as_helper
 from agentworld_operator.plan.pod_state import (
-    ACCESS_CONTAINER,
-    ACCESS_FILE_OPTION,
     PULL_FAILURES,
     describe_pull_secrets,
     find_failing_container,
     is_own,
-    is_protected,
     main_container,
     phase_of,
     read_pod_state,
-    rejects_access_file,
     relevant_statuses,
     requests_of,
 )
@@ -107,14 +103,11 @@ def canary_pod(
         "resources": resources,
         **({"volumeMounts": mounts} if mounts else {}),
     }
-    # An image that does not know the option fails before it prints the help.
-    option_check = {**version_check, "name": ACCESS_CONTAINER, "args": ["node", ACCESS_FILE_OPTION, "unused", "--help"]}
     overrides = {
         "hostname": COMPONENT,
         "subdomain": None,
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
-        "initContainers": [option_check] if is_protected(desired) else None,
         "containers": [version_check],
         "volumes": volumes,
     }
@@ -195,8 +188,6 @@ def describe_failure(canary: Object) -> str:
 
 def _describe_container_failure(canary: Object) -> str:
     image = image_of(canary)
-    if rejects_access_file(canary):
-        return f"the image {image} is too old for TLS, tokens and a closed peer network"
     if (failing := find_failing_container(canary)) and not is_own(failing):
         return read_pod_state(name_of(canary), canary).message
     for container in filter(is_own, relevant_statuses(canary)):

@@ -90,7 +90,7 @@ def _peer_host(topology: Topology, node: NodePlan) -> str:
 def follower_id(topology: Topology, kind: str) -> str:
     """Return the node id that all gateways, or all observers, share. It also names their configuration file.
 
-    The id is normally the name of their Deployment. A Validator from an earlier release may already use that name. The
+    The id is normally the name of their Deployment. A stored Validator may already use that name. The
     id is then the name of the first planned gateway or observer.
     """
     name = objects.follower_name(topology.world.name, kind)

@@ -34,5 +34,5 @@ def find_own_backup(owners: Owners, instance: Instance, *, bucket_height: int) -
         return OwnBackup(successor.height, problem)
     if (claimed := owners.claimed_height(instance)) is not None:
         return OwnBackup(min(bucket_height, claimed))
-    # Nodes before 0.5.0 upload without any record.
+    # A bucket that was written before 0.5.0 has no record of its owner.
     return None if owners.select(OWNER, instance.party) else OwnBackup(bucket_height)

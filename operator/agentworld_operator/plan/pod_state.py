@@ -25,14 +25,13 @@ from agentworld_operator.resources.objects import Object, is_deleting, name_of, 
 from agentworld_operator.resources.status import conditions_of, milliseconds_of
 
 INTERNAL_PORT_NAME = "internal"
-ACCESS_FILE_OPTION = "--access-file"
 DATA_VOLUME = "data"
 
 NODE_CONTAINER, BUILD_CONTAINER = "node", "build"
-IDENTITY_CONTAINER, ACCESS_CONTAINER = "identity", "access"
+IDENTITY_CONTAINER = "identity"
 _MAIN_CONTAINERS = (NODE_CONTAINER, BUILD_CONTAINER)
 """Each pod has one of these containers."""
-_OWN_CONTAINERS = (*_MAIN_CONTAINERS, IDENTITY_CONTAINER, ACCESS_CONTAINER)
+_OWN_CONTAINERS = (*_MAIN_CONTAINERS, IDENTITY_CONTAINER)
 
 PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImageInspectError")
 _CRASHES = ("CrashLoopBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError")
@@ -186,13 +185,6 @@ def describe_pull_secrets(pod: Mapping[str, Any]) -> str:
 def is_protected(pod: Mapping[str, Any]) -> bool:
     """Return whether a pod or pod template runs a node with an access file and an internal port."""
     return any(port.get("name") == INTERNAL_PORT_NAME for port in main_container(pod).get("ports") or [])
-
-
-def rejects_access_file(pod: Object) -> bool:
-    """Return whether a container of a pod has failed because its image does not know the option for the access file."""
-    states = [container.get(field) or {} for container in relevant_statuses(pod) for field in ("state", "lastState")]
-    outputs = [str((state.get("terminated") or {}).get("message")) for state in states]
-    return not is_deleting(pod) and any(f"No such option: {ACCESS_FILE_OPTION}" in output for output in outputs)
 
 
 RESTART_GRACE_MS = 180_000

@@ -6,7 +6,6 @@ keep no persistent data and run in Deployments. ``pod_base`` adds the parts that
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -24,7 +23,6 @@ from agentworld_operator.plan.helper_pods import as_helper, choose_template
 from agentworld_operator.plan.pod_base import TMP_VOLUME, Image, build_pod
 from agentworld_operator.plan.pod_inputs import variable_revisions
 from agentworld_operator.plan.pod_state import (
-    ACCESS_FILE_OPTION,
     DATA_VOLUME,
     IDENTITY_CONTAINER,
     INTERNAL_PORT_NAME,
@@ -124,7 +122,6 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
     container = _node_container(topology, template, file, _common_mounts())
-    # Use an environment variable, because the World may pin an older image that would reject a new argument.
     container["env"].append({"name": "AGENTWORLD_DRAIN_SECONDS", "value": str(DRAIN_SECONDS)})
     make_identity = ["keys", "generate", "--force", f"{files.DATA_DIR}/{files.IDENTITY_FILE}"]
     identity = _container(template, IDENTITY_CONTAINER, make_identity)
@@ -219,15 +216,12 @@ def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
     return _hash(topology, image, validator.spec, config, validator.metadata)
 
 
-def follower_hash(topology: Topology, kind: str, image: Image, *, resources: Mapping[str, Any] | None = None) -> str:
+def follower_hash(topology: Topology, kind: str, image: Image) -> str:
     """Return the hash that tells whether the pods of the gateways or observers (``kind``) are outdated.
 
-    It covers the image, the pod template, the nodes' configuration and restart requests. ``resources`` replaces those
-    of the template.
+    It covers the image, the pod template, the nodes' configuration and restart requests.
     """
     template = follower_spec(topology.world, kind).template
-    if resources is not None:
-        template = dataclasses.replace(template, resources=resources)
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
     return _hash(topology, image, template, "".join(configs))
 
@@ -283,9 +277,8 @@ def _node_container(
 
 def _protect(container: dict[str, Any]) -> None:
     """Add the access file and the internal port to the container of a node."""
-    # These are arguments on purpose. An older image rejects them, instead of running without protection.
     access_file = f"{files.ACCESS_DIR}/{ACCESS_FILE}"
-    container["args"] += [ACCESS_FILE_OPTION, access_file, "--internal-port", str(INTERNAL_PORT)]
+    container["args"] += ["--access-file", access_file, "--internal-port", str(INTERNAL_PORT)]
     container["ports"].append({"name": INTERNAL_PORT_NAME, "containerPort": INTERNAL_PORT, "protocol": "TCP"})
     container["volumeMounts"].append({"name": "access", "mountPath": files.ACCESS_DIR, "readOnly": True})
 

@@ -3,8 +3,8 @@
 A follower stays Ready without a quorum, to serve reads. It cannot tell whether the validators are down or only it is
 cut off from them, but the operator sees both sides.
 
-A follower of an earlier release fails its probes while it has no peer, and the kubelet reports that up to nine seconds
-later. If the only validator restarts in that time, the World would become unready just after a deployment has finished.
+A follower that has fallen behind fails its probes, and the kubelet may report that after the follower has caught up.
+The World would then become unready just after a deployment has finished.
 """
 
 from __future__ import annotations

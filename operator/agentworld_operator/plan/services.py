@@ -404,7 +404,7 @@ def follower_accounts(topology: Topology) -> list[Object]:
             metadata(world.metadata, follower_id(topology, kind), component=kind), follower_spec(world, kind).template
         )
         for kind in follower_kinds(topology)
-        # Without gateways, their id may be the name of a Validator from an earlier release.
+        # Without gateways, their id may be the name of a stored Validator.
         if all(item.name != follower_id(topology, kind) for item in topology.validators)
     ]
 

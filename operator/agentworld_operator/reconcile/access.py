@@ -36,7 +36,7 @@ from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.plan import access
-from agentworld_operator.plan.pod_state import is_protected, read_pod_state, rejects_access_file
+from agentworld_operator.plan.pod_state import is_protected, read_pod_state
 from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.context import Context
@@ -124,10 +124,9 @@ async def reconcile_access(
     due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
     if not world.spec.is_protected:
         return AccessResult(due_ms=tuple(due_ms))
-    too_old = [name for name, pod in applier.children.get("Pod", {}).items() if rejects_access_file(pod)]
     issuer_problems = {name: status.issuer_problem for name, status in reports.statuses.items()}
     applied, *others = access_conditions(
-        world.spec, plan, revisions, now_ms=scope.now_ms, too_old=too_old, issuer_problems=issuer_problems
+        world.spec, plan, revisions, now_ms=scope.now_ms, issuer_problems=issuer_problems
     )
     cluster_issuer = scope.context.cluster_issuer.url
     names_cluster = any(

@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 
 _REVOCATION_PREFIX = "revocation-"
 MAX_DELETED_SECRETS = 64
-"""The limit for one key in one reconcile. Earlier releases may have left thousands, which must not delay other work."""
+"""The limit for one key in one reconcile. A stored key ring may have thousands, which must not delay other work."""
 
 
 class KubernetesBackend:

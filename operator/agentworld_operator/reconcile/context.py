@@ -5,16 +5,15 @@ from __future__ import annotations
 import dataclasses
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any
 
 import aiohttp
 
 from agentworld_client.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.limits.status import LimitsStatus, parse_status
 from agentworld_control.membership_result import MembershipResult
-from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
@@ -29,33 +28,8 @@ from agentworld_operator.reconcile.kube_nodes import KubeNodes
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
 
-MAX_CACHED_STATUSES = 4096
-
 THROTTLE_INTERVAL_MS = 10_000
 """The shortest interval between two status writes for one World that report nothing but new blocks."""
-
-
-class StatusCache:
-    """A cache of the statuses that the API server did not store as they were written.
-
-    The CRDs of an older release prune the fields that they do not know. Without this cache, such a status would always
-    differ from the stored one, and would be written in every reconcile. Losing an entry costs one request.
-    """
-
-    def __init__(self) -> None:
-        self._statuses: BoundedDict[str, tuple[str, Mapping[str, Any]]] = BoundedDict(max_size=MAX_CACHED_STATUSES)
-
-    def with_written_status(self, stored: Object) -> Object:
-        """Return a resource with the unpruned status that we wrote, unless it has changed since that write."""
-        version, status = self._statuses.get(uid_of(stored), (None, None))
-        return stored if version != stored["metadata"]["resourceVersion"] else {**stored, "status": status}
-
-    def remember(self, response: Mapping[str, Any], status: Mapping[str, Any]) -> None:
-        """Record a written status if it differs from the one in the API server's response."""
-        self._statuses.pop(uid_of(response), None)
-        if (response.get("status") or {}) == status:
-            return
-        self._statuses[uid_of(response)] = (response["metadata"]["resourceVersion"], status)
 
 
 class StatusThrottle:
@@ -134,7 +108,6 @@ class Context:
     find_named: Callable[[str, str], Sequence[Object]] = lambda _kind, _name: ()
     """Returns the cached objects of a kind and a name in all watched namespaces."""
     applied_versions: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
-    status_cache: StatusCache = dataclasses.field(default_factory=StatusCache)
     throttle: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
     membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
     """The last membership reconcile result in which the active membership directory was known, by genesis hash."""
@@ -148,8 +121,8 @@ class Context:
     The world's block height is recorded in an annotation before a pod is created. This set avoids another write for
     each failed attempt to create the pod.
     """
-    signing_pods: set[str] = dataclasses.field(default_factory=set)
-    """The uids of the pods that have sent a signed status. An unsigned status from one of them is rejected."""
+    unsupported_nodes: dict[str, NodeStatus] = dataclasses.field(default_factory=dict)
+    """The last answer of each pod that runs an unsupported release, by the uid of the pod. See ``releases``."""
     slow_pods: set[str] = dataclasses.field(default_factory=set)
     """The uids of the pods that were slow to answer the last poll."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
@@ -184,13 +157,12 @@ class Context:
         return dataclasses.replace(
             self,
             applied_versions=AppliedVersions(),
-            status_cache=StatusCache(),
             throttle=StatusThrottle(),
             membership={},
             evidence={},
             redeliveries={},
             awaiting_pod=set(),
-            signing_pods=set(),
+            unsupported_nodes={},
             slow_pods=set(),
             startups={},
             unsettled_followers={},
@@ -204,10 +176,11 @@ class Context:
         uids = {uid_of(live) for objects in snapshot.children.values() for live in objects.values()}
         self.applied_versions.forget_others(uids)
         self.throttle.forget_others({*uids, uid_of(snapshot.raw_world)})
-        self.signing_pods.intersection_update(uids)
         self.slow_pods.intersection_update(uids)
         for uid in self.startups.keys() - uids:
             del self.startups[uid]
+        for uid in self.unsupported_nodes.keys() - uids:
+            del self.unsupported_nodes[uid]
 
 
 @dataclass(frozen=True, kw_only=True)

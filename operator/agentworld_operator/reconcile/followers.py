@@ -20,21 +20,17 @@ from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, release_gateway_count
 from agentworld_operator.plan.pod_base import Image, lacks_pull_secret
 from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
-from agentworld_operator.plan.pods import follower_deployment, follower_hash, image_of
-from agentworld_operator.plan.requested import find_requested_image, has_only_former_default_image
+from agentworld_operator.plan.pods import follower_deployment, follower_hash
+from agentworld_operator.plan.requested import has_only_former_default_image
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     MOUNTS_REVISION,
-    REQUESTED_IMAGE,
     TEMPLATE_HASH,
     Object,
     annotation,
     name_of,
 )
-
-FORMER_DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"cpu": "1", "memory": "1Gi"}}
-"""The default resources of gateways and observers up to release 0.2.0."""
 
 
 class TemplateChange(enum.Enum):
@@ -85,23 +81,13 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
         return desired, TemplateChange.NONE
 
     live_template, image = live["spec"]["template"], scope.context.settings.image
-    if not live_hash:
-        # Older operators stored no hash and applied every edit immediately, so only the image can be pending.
-        if image_of(live_template) == image_of(desired["spec"]["template"]):
-            return desired, TemplateChange.NONE
-        live_hash = follower_hash(scope.topology, kind, Image(reference=image_of(live_template)))
-        if live_hash == follower_hash(scope.topology, kind, image):
-            live_hash = ""  # the World pins its image, so this hash would hide the pending change
-
-    # The template of an earlier release has its record on the Deployment, because adding it would replace the pods.
-    record = {**live_template, "metadata": live["metadata"]} if annotation(live, REQUESTED_IMAGE) else live_template
 
     def matches(default: Image) -> bool:
-        return live_hash.partition(".")[0] in _list_unedited_hashes(scope, kind, default)
+        return live_hash.partition(".")[0] == follower_hash(scope.topology, kind, default)
 
     if matches(image):
         deferred, is_due = TemplateChange.NONE, False
-    elif has_only_former_default_image(scope.world, record, default=image, matches=matches):
+    elif has_only_former_default_image(live_template, default=image, matches=matches):
         # A Deployment that is already rolling, perhaps to an image that does not exist, needs no turn.
         is_due = scope.context.turns.has(scope.qualified_name) or is_rolling(live)
         deferred = TemplateChange.IMAGE_DEFERRED
@@ -113,23 +99,9 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not is_protected(live_template))
     if is_due and not (is_held and has_ready_pods):
         return desired, TemplateChange.APPLIED
-    requested = find_requested_image(record, desired=image_of(desired["spec"]["template"]), matches=matches)
     desired["spec"]["template"] = live_template
-    desired["metadata"]["annotations"] |= {TEMPLATE_HASH: live_hash, REQUESTED_IMAGE: requested}
+    desired["metadata"]["annotations"][TEMPLATE_HASH] = live_hash
     return desired, deferred
-
-
-def _list_unedited_hashes(scope: WorldScope, kind: str, live_image: Image) -> list[str]:
-    """Return the hashes that a Deployment with this image can have if the World has not been edited since.
-
-    A World without ``resources`` may still run with the former default. If that counted as an edit, an upgrade of the
-    operator would replace the gateways of all Worlds at once. They get the new default with their next rollout instead.
-    """
-    hashes = [follower_hash(scope.topology, kind, live_image)]
-    followers = scope.snapshot.raw_world.get("spec", {}).get("gateway" if kind == "gateway" else "observers") or {}
-    if "resources" not in (followers.get("template") or {}):
-        hashes.append(follower_hash(scope.topology, kind, live_image, resources=FORMER_DEFAULT_RESOURCES))
-    return hashes
 
 
 def _lacks_certificate(scope: WorldScope) -> bool:

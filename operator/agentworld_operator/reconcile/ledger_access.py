@@ -52,7 +52,7 @@ async def poll_gateways(context: Context, access: LedgerAccess | None) -> Gatewa
     if access is None or access.gateways is None:
         return None
     answers = await poll_statuses(context, access.gateways)
-    statuses = {name: status for name, status in answers.items() if status.genesis_hash in ("", access.genesis_hash)}
+    statuses = {name: status for name, status in answers.items() if status.genesis_hash == access.genesis_hash}
     heights: dict[str, int | None] = {pod.name: None for pod in access.gateways if pod.ready}
     return heights | {name: item.head.height for name, item in statuses.items() if name in heights or item.in_sync}
 

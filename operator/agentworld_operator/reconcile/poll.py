@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from agentworld_client.disk_time import shortest_time_left
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.startup import Startup, round_progress
 from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
@@ -22,6 +23,7 @@ from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.queue import release_worker
 from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.releases import FIRST_RELEASE, is_supported
 from agentworld_operator.reconcile.scope import WorldScope
 
 log = logging.getLogger(__name__)
@@ -116,12 +118,11 @@ async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str,
 async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
     """Return the status of a pod, or None if it does not answer, is still starting, or fails the signature check.
 
-    Nodes of an older release do not sign their status. An unsigned status is therefore accepted, unless the same pod
-    has sent a signed one before. The progress of a starting node is recorded in ``context.startups``.
+    The progress of a starting node is recorded in ``context.startups``. The status of a node with an unsupported
+    release is not returned either, but recorded in ``context.unsupported_nodes``.
     """
     try:
-        document, signer = await context.client_of(pod).signed_status()
-        status = NodeStatus.from_json(document)
+        status = await _request_status(context.client_of(pod))
     except InvalidSignature as error:
         log.warning("ignoring the status of pod %s: signature verification failed: %s", pod.name, error)
         return None
@@ -133,14 +134,24 @@ async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
             context.startups[pod.uid] = round_progress(startup.description)
         return None
     context.startups.pop(pod.uid, None)
-    if signer:
-        context.signing_pods.add(pod.uid)
-    elif pod.uid in context.signing_pods:
-        log.warning(
-            "ignoring the status of pod %s: the response is unsigned, although earlier responses were signed", pod.name
-        )
+    if not is_supported(status.version):
+        context.unsupported_nodes[pod.uid] = status
         return None
+    context.unsupported_nodes.pop(pod.uid, None)
     return status
+
+
+async def _request_status(client: GatewayClient) -> NodeStatus:
+    """Return a node's status. Raise InvalidSignature if it claims a supported release without a valid signature."""
+    try:
+        document, _ = await client.signed_status()
+    except InvalidSignature:
+        # The earliest builds neither sign their status nor name their release. They must be recognized all the same.
+        unsigned = NodeStatus.from_json({"version": FIRST_RELEASE} | await client.status())
+        if is_supported(unsigned.version) or not unsigned.node_id:
+            raise
+        return unsigned
+    return NodeStatus.from_json(document)
 
 
 def startups_of(context: Context, pods: Iterable[PodState]) -> dict[str, str]:
@@ -167,8 +178,8 @@ def select_authentic(
             has_expected_id = status.node_id == validators[name]
         else:
             has_expected_id = status.node_id not in validators.values()
-        has_allowed_identity = name not in identities or status.peer_id in ("", *identities[name])
-        return has_expected_id and has_allowed_identity and status.genesis_hash in ("", genesis_hash)
+        has_allowed_identity = name not in identities or status.peer_id in identities[name]
+        return has_expected_id and has_allowed_identity and status.genesis_hash == genesis_hash
 
     return {name: status for name, status in answers.items() if is_authentic(name, status)}
 

@@ -89,12 +89,11 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     The events of Validators and MembershipKeys are also posted on the World.
     """
     context, raw_world = scope.context, scope.snapshot.raw_world
-    previous_world = context.status_cache.with_written_status(raw_world)
-    reported = (previous_world.get("status") or {}).get("undeclaredModules") or []
+    reported = (raw_world.get("status") or {}).get("undeclaredModules") or []
     undeclared = await read_undeclared(context.kube, facts, previous=reported)
     facts = dataclasses.replace(facts, undeclared_modules=undeclared)
-    new_status = world_status(facts, previous_world)
-    own_events = [*world_events(previous_world, new_status)]
+    new_status = world_status(facts, raw_world)
+    own_events = [*world_events(raw_world, new_status)]
     member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts)]
 
     writes_world_last = _has_failed(raw_world)
@@ -103,7 +102,7 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     )
     throttled = []
     for update in updates:
-        if _differs_only_in_progress(context, update.stored, update.status):
+        if _differs_only_in_progress(update.stored, update.status):
             throttled.append(update)
         elif (
             await write_status(context, update.stored, update.status, update.events) and update.stored is not raw_world
@@ -139,15 +138,14 @@ async def write_progress(context: Context, facts: WorldFacts) -> bool | None:
     waiting = [raw_world, *(stored for stored in validators if name_of(stored) in nodes)]
     # Only one status may be written, so the others are not computed unless that one is unchanged.
     while stored := context.throttle.pick_next(waiting, now_ms=facts.now_ms):
-        previous = context.status_cache.with_written_status(stored)
         if stored is raw_world:
-            status = world_status(facts, previous)
+            status = world_status(facts, stored)
         else:
-            status = validator_status(facts, nodes[name_of(stored)], previous)
-        if _differs_only_in_progress(context, stored, status):
+            status = validator_status(facts, nodes[name_of(stored)], stored)
+        if _differs_only_in_progress(stored, status):
             await _write_throttled(context, [_StatusUpdate(stored, status)], now_ms=facts.now_ms)
             return True
-        if status != previous.get("status"):
+        if status != stored.get("status"):
             return None
         waiting.remove(stored)
     return bool(waiting)
@@ -160,9 +158,8 @@ def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpda
     updates = []
     for node in facts.validators:
         if stored := scope.snapshot.raw_validators.get(node.name):
-            previous = scope.context.status_cache.with_written_status(stored)
-            status = validator_status(facts, node, previous)
-            events = validator_events(previous, status, epoch=epoch, is_first_start=is_first_start)
+            status = validator_status(facts, node, stored)
+            events = validator_events(stored, status, epoch=epoch, is_first_start=is_first_start)
             updates.append(_StatusUpdate(stored, status, [*events]))
     return updates
 
@@ -181,9 +178,8 @@ async def _key_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpda
     updates = []
     for key, referenced_id in zip(scope.topology.keys, referenced_ids, strict=True):
         if stored := scope.snapshot.raw_keys.get(key.name):
-            previous = scope.context.status_cache.with_written_status(stored)
-            status = key_status(facts, key, previous, referenced_key_id=referenced_id)
-            updates.append(_StatusUpdate(stored, status, [*key_events(previous, status)]))
+            status = key_status(facts, key, stored, referenced_key_id=referenced_id)
+            updates.append(_StatusUpdate(stored, status, [*key_events(stored, status)]))
     return updates
 
 
@@ -221,9 +217,9 @@ async def _read_referenced_key_id(scope: WorldScope, key: MembershipKey) -> str:
         return ""
 
 
-def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
+def _differs_only_in_progress(stored: Object, status: Mapping[str, Any]) -> bool:
     """Return whether a new status differs from the stored one, and only in fields that change with new blocks."""
-    before = context.status_cache.with_written_status(stored).get("status") or {}
+    before = stored.get("status") or {}
     patch = merge_patch(before, status)
     # The patch replaces a list as a whole, so check whether only the heights in this one have changed.
     if _parties_without_heights(before) == _parties_without_heights(status) and (rows := patch.pop("parties", None)):
@@ -259,7 +255,7 @@ async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
     status = invalid_status(world, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
     if writes_world_last:
         await _write_problem_annotation(context, world, status)
-    events = [*world_events(context.status_cache.with_written_status(world), status)]
+    events = [*world_events(world, status)]
     await write_status(context, world, status, events)
     context.refreshed.add(uid_of(world))
     if not writes_world_last:
@@ -278,7 +274,7 @@ async def _report_invalid_member(context: Context, snapshot: ApiSnapshot, member
     else:
         message = "; ".join(str(violation) for violation in error.violations)
         status = invalid_status(member, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
-        events = [*key_events(context.status_cache.with_written_status(member), status)]
+        events = [*key_events(member, status)]
     await write_status(context, member, status, events)
     context.refreshed.add(uid_of(member))
 
@@ -337,17 +333,15 @@ async def write_status(
     It is not an error if the resource has been deleted in the meantime.
     """
     patch = merge_patch(stored.get("status") or {}, status)
-    if not patch or status == context.status_cache.with_written_status(stored).get("status"):
+    if not patch:
         return False
     kind, namespace = stored["kind"], stored["metadata"]["namespace"]
     try:
-        response = await context.kube.patch_status(kind, namespace, name_of(stored), patch)
+        await context.kube.patch_status(kind, namespace, name_of(stored), patch)
     except KubernetesError as error:
         if error.status != 404:
             raise
         log.debug("%s %s was deleted before its status could be updated", kind, name_of(stored))
-    else:
-        context.status_cache.remember(response, status)
     for event in events:
         await post_event(context, stored, event)
     return True

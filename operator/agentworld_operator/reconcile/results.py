@@ -20,6 +20,7 @@ from agentworld_operator.reconcile.declaration import check_declaration
 from agentworld_operator.reconcile.genesis import GenesisResult
 from agentworld_operator.reconcile.membership import kept_key_ids
 from agentworld_operator.reconcile.redelivery import RedeliveryResult
+from agentworld_operator.reconcile.releases import ReleaseHold
 from agentworld_operator.reconcile.rollout import RolloutResult
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.transfer import TransferResult
@@ -71,6 +72,8 @@ class StepResults:
     former_worlds: tuple[Condition, ...]
     """The finding that a new world's bucket holds a former world, or has not been checked for one."""
     rollout: RolloutResult | None
+    release_hold: ReleaseHold | None
+    """It is None unless a pod runs a release that is unsupported or unknown."""
 
     @property
     def due_ms(self) -> list[int]:
@@ -95,11 +98,10 @@ def assemble_facts(
     # A node that has just replayed its dead letters has reported newer alert counters.
     statuses = changes.redelivery.statuses if changes is not None else nodes.statuses
     evidence = results.evidence or {}
-    stored_world = scope.context.status_cache.with_written_status(scope.snapshot.raw_world)
     replay_rows = redelivery_rows(
         scope.topology,
         statuses,
-        (stored_world.get("status") or {}).get("replay") or [],
+        scope.stored_status.get("replay") or [],
         lease_holders=cluster.redelivery_holders,
         now_ms=scope.now_ms,
     )
@@ -107,7 +109,7 @@ def assemble_facts(
         topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
         last_sequencer=scope.last_sequencer,
-        limits=scope.context.last_limits(stored_world).for_spec(scope.world),
+        limits=scope.context.last_limits(scope.snapshot.raw_world).for_spec(scope.world),
         # Adoption and genesis
         blocker=results.adoption.blocker,
         ignored_restore=results.adoption.ignored,
@@ -124,7 +126,7 @@ def assemble_facts(
         lost_keys={**results.key_errors, **results.genesis.config_map_errors, **identity_errors},
         kept_key_ids=kept_key_ids(scope),
         membership=nodes.membership,
-        lacked_before=read_lacking_nodes(stored_world.get("status") or {}, nodes.membership.statements),
+        lacked_before=read_lacking_nodes(scope.stored_status, nodes.membership.statements),
         unsigned=(*results.genesis.unsigned, *nodes.membership.unsigned),
         evidence=evidence,
         double_votes=[(offender_of(proof), proof.first.key_id) for proof in evidence.values()],
@@ -147,6 +149,7 @@ def assemble_facts(
         route_problems=changes.workloads.route_problems if changes is not None else (),
         outdated=rollout.outdated if rollout is not None else (),
         rollout_step=rollout.step if rollout is not None else None,
+        hibernation_advice=results.release_hold.advice if results.release_hold is not None else "",
         # Access control
         access_conditions=results.access.conditions,
         access_status=results.access.status,

@@ -25,7 +25,7 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, can_vote
 from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, phase_of, read_pod_state
-from agentworld_operator.plan.pods import image_of, template_hash
+from agentworld_operator.plan.pods import template_hash
 from agentworld_operator.plan.requested import has_only_former_default_image
 from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
 from agentworld_operator.reconcile.events import post_world_event
@@ -245,7 +245,6 @@ class _Rollout:
         if pod is None:
             return False
         return has_only_former_default_image(
-            scope.world,
             pod,
             default=scope.context.settings.image,
             matches=lambda image: annotation(pod, TEMPLATE_HASH) == template_hash(scope.topology, node, image),
@@ -297,7 +296,7 @@ class _Rollout:
             state = read_pod_state(name, pod)
             is_failed_canary = label(pod, COMPONENT_LABEL) == CANARY and phase_of(pod) == "Failed" and not state.reason
             fails = name in unhealthy or is_failed_canary or state.is_own_failure
-            image = annotation(pod, REQUESTED_IMAGE) or image_of(pod)
+            image = annotation(pod, REQUESTED_IMAGE)
             if fails and not is_deleting(pod) and image == self._scope.context.settings.image.reference:
                 return True
         return False
@@ -348,8 +347,7 @@ class _Rollout:
             yield "is catching up with the other validators"
         if directory is not None and status.directory.epoch < directory.epoch:
             yield "has not applied the latest membership directory yet"
-        # A node of an older release reports an empty peer id.
-        if member is not None and member.peer_id and status.peer_id not in ("", member.peer_id):
+        if member is not None and member.peer_id and status.peer_id != member.peer_id:
             yield "has a network identity that the other validators have not accepted yet"
         if not set(self._membership.statements) <= self._membership.confirmed_by(status):
             yield "has not received all key revocations yet"

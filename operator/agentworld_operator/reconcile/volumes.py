@@ -133,7 +133,7 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
     if recorded := annotation(claim, REQUESTED_STORAGE):
         claim_class, _, size = recorded.partition("/")
     else:
-        # The claim is from a release up to 0.4.0. If admission has changed it, it is replaced once.
+        # The claim was stored by a release up to 0.4.0. If admission has changed it, it is replaced once.
         claim_class, size = annotation(claim, CHOSEN_CLASS), requested_storage(claim)
     if storage.storage_class_name and not claim_class:
         claim_class = claim["spec"].get("storageClassName", "")  # the user may have named the default class

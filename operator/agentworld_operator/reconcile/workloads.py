@@ -15,7 +15,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.topology import NodePlan, Topology, remote_peer_entries
+from agentworld_core.planning.topology import NodePlan, remote_peer_entries
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
@@ -24,7 +24,6 @@ from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.readiness import is_follower_left_behind
-from agentworld_operator.plan.requested import find_requested_image
 from agentworld_operator.plan.restarts import RESTART_REQUESTS, encode_restart_requests
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.agent_seeds import ensure_agent_seeds
@@ -46,7 +45,6 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     MOUNTS_REVISION,
     REACHED_HEIGHT,
-    REQUESTED_IMAGE,
     TEMPLATE_HASH,
     Object,
     annotation,
@@ -133,9 +131,7 @@ async def _ensure_shared_objects(
     scope: WorldScope, nodes: NodeObservation, sinks: Sinks, *, agent_seeds: Mapping[str, str]
 ) -> None:
     """Apply the nodes' ConfigMap, Services, NetworkPolicies, sinks Secret, disruption budget, RBAC and Leases."""
-    applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
-    pods = applier.children.get("Pod", {})
-    peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
+    applier, topology, membership = scope.applier, scope.topology, nodes.membership
     # The ServiceAccounts come first, because the settings list their UIDs.
     access = services.follower_accounts(topology)
     for node in scope.validators.values():
@@ -145,16 +141,15 @@ async def _ensure_shared_objects(
     instance = await record_instance(scope)
     old_config = applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}
     old_files = old_config.get("data") or {}
-    remote_peers = _peers_of_other_parties(topology, nodes, old_files.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
-        peer_ports,
+        _peer_ports(scope),
         reached=scope.recorded_height,
         sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash, agent_seeds=agent_seeds),
         restored=scope.restored_from,
         rekey=scope.rekey,
-        remote_peers=remote_peers,
+        remote_peers=_peers_of_other_parties(scope, nodes),
         instance=instance,
         place=build_place(scope, instance, previous=files.read_settings(old_config)),
     )
@@ -168,18 +163,7 @@ async def _ensure_shared_objects(
         services.peers_service(topology),
         *services.validator_services(topology),
         *(services.follower_service(topology, kind) for kind in services.follower_kinds(topology)),
-        *services.network_policies(
-            topology,
-            settings.own_namespace,
-            api_server_ports=settings.api_server_ports,
-            api_server_to=settings.api_server_to,
-            readers=settings.node_readers,
-            sinks=sinks.egress,
-            issuer=sinks.issuer_egress,
-            peer_ports=peer_ports.values(),
-            has_protected_pods=any(objects.label(pod, objects.PROTECTED_LABEL) for pod in pods.values()),
-            remote_addresses=[address for row in remote_peers for address in row["addresses"]],
-        ),
+        *_network_policies(scope, nodes, sinks),
     ]
     old_sinks_secret = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))
     if sinks.secret is not None:
@@ -197,15 +181,44 @@ async def _ensure_shared_objects(
     await _ensure_leases(scope, nodes, keep=[*access, *desired])
 
 
-def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, peers_json: str) -> list[Object]:
-    """Return the entries for other parties' validators in the peers file, given that file's current content.
+async def ensure_network_policies(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> None:
+    """Apply only the NetworkPolicies of a World, without which the operator may be unable to reach its nodes."""
+    for policy in _network_policies(scope, nodes, sinks):
+        await scope.applier.ensure(policy)
+
+
+def _network_policies(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> list[Object]:
+    settings, pods = scope.context.settings, scope.applier.children.get("Pod", {})
+    return services.network_policies(
+        scope.topology,
+        settings.own_namespace,
+        api_server_ports=settings.api_server_ports,
+        api_server_to=settings.api_server_to,
+        readers=settings.node_readers,
+        sinks=sinks.egress,
+        issuer=sinks.issuer_egress,
+        peer_ports=_peer_ports(scope).values(),
+        has_protected_pods=any(objects.label(pod, objects.PROTECTED_LABEL) for pod in pods.values()),
+        remote_addresses=[address for row in _peers_of_other_parties(scope, nodes) for address in row["addresses"]],
+    )
+
+
+def _peer_ports(scope: WorldScope) -> dict[str, int]:
+    pods = scope.applier.children.get("Pod", {})
+    return {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
+
+
+def _peers_of_other_parties(scope: WorldScope, nodes: NodeObservation) -> list[Object]:
+    """Return the entries for other parties' validators in the peers file.
 
     While the active membership directory is unknown, the existing entries are kept, because the genesis may be
     outdated.
     """
-    directory = nodes.membership.in_force
+    topology, directory = scope.topology, nodes.membership.in_force
     if not topology.party or nodes.genesis is None:
         return []
+    config = scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}
+    peers_json = (config.get("data") or {}).get(PEERS_FILE, "[]")
     rows = remote_peer_entries(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a damaged file is rebuilt
         existing = [
@@ -274,7 +287,7 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
     # A node reads its network identity only when it starts, so it must restart if the identity has been replaced.
     identities = scope.backend.peer_ids
     reported = {name: status.peer_id for name, status in nodes.statuses.items() if name in identities}
-    outdated += [name for name, peer_id in reported.items() if peer_id not in ("", identities[name])]
+    outdated += [name for name, peer_id in reported.items() if peer_id != identities[name]]
     return WorkloadResult(
         outdated_pods=tuple(dict.fromkeys([*outdated, *nodes.stale_pods])),
         template_changes=template_changes,
@@ -315,13 +328,6 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     if _is_dead_end(pod, outdated=is_outdated or cannot_start, now_ms=scope.now_ms):
         await applier.delete(pod)
         return False
-    # Complete the record of an earlier release's pod now, because its hash confirms no guess after an edit.
-    if requested := find_requested_image(
-        pod,
-        desired=scope.world.spec.image.reference(image.reference),
-        matches=lambda guess: annotation(pod, TEMPLATE_HASH) == template_hash(topology, node, guess),
-    ):
-        revision[REQUESTED_IMAGE] = requested
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
     # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.

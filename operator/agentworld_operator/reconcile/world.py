@@ -23,6 +23,7 @@ on the World:
   written, but steps 3 to 7 change nothing except the records of the user's edits.
 - In both cases, valid edits of the tokens and the certificate are still applied, unless the World is paused.
 - No genesis yet: steps 5 and 7 are skipped, so no node starts.
+- With nodes of an unsupported release: steps 5 and 7 are skipped until the World is hibernated. See ``releases``.
 - A step raises: the reconcile ends there, and the queue retries it with backoff. If the failure lasts, the controller
   reports it in the status.
 """
@@ -74,13 +75,14 @@ from agentworld_operator.reconcile.poll import (
 )
 from agentworld_operator.reconcile.read import read_referenced, read_world
 from agentworld_operator.reconcile.redelivery import redeliver
+from agentworld_operator.reconcile.releases import check_releases
 from agentworld_operator.reconcile.report import StatusResult, degraded_reason_of, report_invalid, write_statuses
 from agentworld_operator.reconcile.restore import restore_references, restore_world
 from agentworld_operator.reconcile.results import AppliedChanges, StepResults, assemble_facts
-from agentworld_operator.reconcile.rollout import advance_rollout
+from agentworld_operator.reconcile.rollout import RolloutResult, advance_rollout
 from agentworld_operator.reconcile.scope import WorldScope, was_initialized
 from agentworld_operator.reconcile.transfer import reconcile_transfer
-from agentworld_operator.reconcile.workloads import ensure_workloads
+from agentworld_operator.reconcile.workloads import ensure_network_policies, ensure_workloads
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of
 from agentworld_operator.status.facts import WorldFacts
@@ -173,7 +175,10 @@ async def _reconcile_valid_world(
 
     # 5. Create the configuration, Services, volumes and pods. Then serve the requests in the World's annotations.
     changes = None
-    if acting and nodes.genesis is not None:
+    release_hold = await check_releases(scope, nodes, acting=acting)
+    if acting and release_hold is not None:
+        await ensure_network_policies(scope, nodes, sinks)
+    elif acting and nodes.genesis is not None:
         identity_errors = await repair_identities(scope, nodes)
         workloads = await ensure_workloads(scope, nodes, sinks)
         transfer = await reconcile_transfer(scope, nodes)
@@ -196,6 +201,8 @@ async def _reconcile_valid_world(
     if changes is not None:
         unusable_keys = {*key_errors, *changes.identity_errors}
         rollout = await advance_rollout(scope, nodes, cluster, changes.workloads, unusable_keys=unusable_keys)
+    elif release_hold is not None and release_hold.wait is not None:
+        rollout = RolloutResult(step=release_hold.wait, outdated=release_hold.pods)
 
     # 8. Assemble the status from the observations and the results, and write it.
     results = StepResults(
@@ -213,6 +220,7 @@ async def _reconcile_valid_world(
         own_backup=own_backup,
         former_worlds=former_worlds,
         rollout=rollout,
+        release_hold=release_hold,
     )
     facts = assemble_facts(scope, nodes, cluster, results)
     written = await write_statuses(scope, facts)

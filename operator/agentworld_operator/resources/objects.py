@@ -34,6 +34,8 @@ TEMPLATE_HASH = "agentworld.dev/template-hash"
 REQUESTED_IMAGE = "agentworld.dev/requested-image"
 REQUESTED_RESOURCES = "agentworld.dev/requested-resources"
 REQUESTED_STORAGE = "agentworld.dev/requested-storage"
+UNSUPPORTED_RELEASE = "agentworld.dev/unsupported-release"
+"""Annotation on a pod with the release that its node has reported, if the operator cannot work with that release."""
 REACHED_HEIGHT = "agentworld.dev/reached"
 """Annotation on the genesis ConfigMap with a block height that the world is known to have reached.
 

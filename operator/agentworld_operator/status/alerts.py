@@ -64,9 +64,9 @@ def redelivery_rows(
     return rows
 
 
-def dead_letter_counts(rows: Sequence[Row]) -> dict[str, tuple[int, int]]:
-    """Return the numbers of dead letters and of pending alerts for each validator in ``status.replay``."""
-    return {str(row["targetNode"]): (row.get("deadLetters") or 0, row.get("pending") or 0) for row in rows}
+def dead_letter_counts(rows: Sequence[Row]) -> dict[str, int]:
+    """Return the number of dead letters for each validator in ``status.replay``."""
+    return {str(row["targetNode"]): row.get("deadLetters") or 0 for row in rows}
 
 
 def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRecord, *, holder: str) -> dict[str, Any]:

@@ -14,15 +14,15 @@ from agentworld_client.status import NO_KEYS
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import select_faults
-from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true
+from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true, unknown
 from agentworld_control.deadlines import check_deadlines
-from agentworld_control.health import evaluate_health, merge_findings
+from agentworld_control.health import NODE_DEPENDENT_TYPES, evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.access import exposure_findings
 from agentworld_operator.resources import objects
 from agentworld_operator.status.dead_nodes import progress_with_advice, with_advice
 from agentworld_operator.status.facts import WorldFacts
-from agentworld_operator.status.kstatus import Progress
+from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
 from agentworld_operator.status.placement import check_placement
 from agentworld_operator.status.progress import world_progress
 
@@ -39,6 +39,8 @@ def world_conditions(
     # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
     active_rollout = [finding for finding in rollout if finding.status == TRUE]
     findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
+    if facts.hibernation_advice:
+        findings = _with_hibernation_advice(findings, facts.hibernation_advice)
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
     findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue, *check_placement(facts, stored)]
@@ -51,6 +53,20 @@ def world_conditions(
         with_advice(item, advice) if _takes_advice(item) else item for item in (*merge_findings(findings), *optional)
     ]
     return conditions, list(deadlines.waits), progress_with_advice(progress, advice)
+
+
+def _with_hibernation_advice(findings: Sequence[Condition], advice: str) -> list[Condition]:
+    """Replace the findings that mistake the nodes of an unsupported release for nodes that are down."""
+    reason = reasons.HIBERNATION_REQUIRED
+    unobserved = [kind for kind in NODE_DEPENDENT_TYPES if kind != reasons.READY]
+    replaced = (*NODE_DEPENDENT_TYPES, reasons.PROGRESSING)
+    return [
+        true(reasons.DEGRADED, reason, advice),
+        unknown(reasons.READY, reason, advice),
+        false(reasons.PROGRESSING, reason, advice),
+        *(unknown(kind, reason, "the nodes are not checked; see the Degraded condition") for kind in unobserved),
+        *(item for item in findings if item.type not in replaced and item.reason not in OUTAGE_REASONS),
+    ]
 
 
 def _takes_advice(condition: Condition) -> bool:
@@ -79,7 +95,7 @@ def _waits_for_cluster(facts: WorldFacts, findings: Sequence[Condition]) -> list
     The World can be Ready without them. These conditions only get a deadline, and are reported once it has passed.
     """
     world = facts.topology.world
-    if world.spec.paused or world.spec.hibernated:
+    if world.spec.paused or world.spec.hibernated or facts.hibernation_advice:
         return []
     messages = [
         (

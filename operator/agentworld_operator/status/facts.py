@@ -79,6 +79,8 @@ class WorldFacts(ObservedWorld):
     """A message for each failure of the World's Ingress or HTTPRoute."""
     rollout_step: RolloutStep | None
     """The validator that the rollout is replacing, or its reason for waiting. None if no rollout is in progress."""
+    hibernation_advice: str = ""
+    """A message if pods run a release that cannot be upgraded by a rolling update. Their statuses are not used."""
     replay_rows: Sequence[Mapping[str, Any]]
     """The new ``status.replay``: the alert counters of each validator."""
     access_conditions: Sequence[Condition] = ()

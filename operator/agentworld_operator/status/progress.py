@@ -29,7 +29,7 @@ _BLOCKING_REASONS = (
     reasons.OBJECTS_REFUSED,
     reasons.ROUTE_FAILED,
     reasons.REFERENCE_UNUSABLE,
-    reasons.IMAGE_TOO_OLD,
+    reasons.HIBERNATION_REQUIRED,
     reasons.TOKEN_UNUSABLE,
     reasons.CERTIFICATE_NOT_YET_VALID,
     reasons.CERTIFICATE_EXPIRED,

@@ -40,6 +40,8 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     generations = facts.stored_keys.get(node.key)
     active = generations.by_id(facts.membership.active.get(node.key, "")) if generations else None
     ready, degraded = _ready_condition(facts, node, phase), _degraded_condition(facts, node)
+    if facts.hibernation_advice and status is None:
+        ready = unknown(reasons.READY, reasons.HIBERNATION_REQUIRED, WORLD_WAITS)
     advice = facts.cluster.dead_node_advice.get(node.name, "")
     ready = ready if ready.status == TRUE else append_advice(ready, advice)
     degraded = append_advice(degraded, advice) if degraded.status == TRUE else degraded
@@ -112,7 +114,7 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
         message = f"pod {pod.name} has been {state} for more than {STALLED_MS // 60_000} minutes"
         remedy = f"run `kubectl -n {namespace} describe pod {pod.name}` for details"
         return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
-    if facts.is_silent(node):
+    if facts.is_silent(node) and not facts.hibernation_advice:
         return unknown(kind, reasons.NODES_UNREACHABLE, "the node is not responding; see the Ready condition")
     if (status := facts.statuses.get(node.name)) is not None and status.engine_problem:
         return true(kind, reasons.ENGINE_FAILED, status.engine_problem)

@@ -167,7 +167,7 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
         return "Pending"
     if by_type[reasons.QUORUM_AVAILABLE].reason in (reasons.QUORUM_LOST, reasons.BLOCKS_LOST):
         return "QuorumLost"
-    if by_type[reasons.READY].status != TRUE:
+    if by_type[reasons.READY].status != TRUE and not facts.hibernation_advice:
         return "Starting"
     if by_type[reasons.DEGRADED].status == TRUE:
         return "Degraded"

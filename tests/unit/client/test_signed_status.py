@@ -17,8 +17,9 @@ def test_open_status_returns_the_status_and_its_signer() -> None:
     assert open_status(sign_status(STATUS, "n1", ME), "n1") == (STATUS, STATUS["peer_id"])
 
 
-def test_unsigned_status_from_an_older_release_has_no_signer() -> None:
-    assert open_status(STATUS, "n1") == (STATUS, "")
+def test_unsigned_status_is_refused() -> None:
+    with pytest.raises(InvalidSignature, match="unsigned"):
+        open_status(STATUS, "n1")
 
 
 @pytest.mark.parametrize(

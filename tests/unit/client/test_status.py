@@ -272,10 +272,12 @@ STATUS = NodeStatus(
 )
 
 
-def test_a_status_without_a_settings_revision_has_no_key_for_it() -> None:
+def test_a_status_has_every_key_and_parses_without_the_empty_ones() -> None:
     document = NodeStatus().to_json()
-    assert "settings_revision" not in document
-    assert NodeStatus.from_json(document).settings_revision == ""
+    assert document.pop("settings_revision") == ""
+    assert document["sync"].pop("kind") is None
+    assert document["storage"].pop("bucket_needs_takeover") is False
+    assert NodeStatus.from_json(document) == NodeStatus()
 
 
 def test_status_round_trips_in_the_released_format() -> None:
@@ -296,8 +298,8 @@ def test_unknown_values_are_serialized_as_null() -> None:
     assert NodeStatus.from_json(document) == NodeStatus(node_id="aurora-0")
 
 
-def test_only_a_node_that_reports_no_kind_is_judged_by_the_text_of_its_reason() -> None:
-    assert NodeStatus(sync_reason=f"{NO_PEER}: cannot resolve a name").awaits_quorum
+def test_a_node_is_judged_by_the_kind_of_its_reason_and_not_by_the_text() -> None:
+    assert not NodeStatus(sync_reason=f"{NO_PEER}: cannot resolve a name").awaits_quorum
     assert NodeStatus(sync_reason="another text", sync_kind="no_quorum").awaits_quorum
     assert not NodeStatus(sync_reason=NO_PEER, sync_kind="behind").awaits_quorum
 

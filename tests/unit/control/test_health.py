@@ -27,7 +27,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import Done, RefusedChange
 from agentworld_core.planning.membership import MembershipPlan
 from agentworld_core.planning.revocations import RevocationPlan
-from agentworld_core.planning.topology import plan_world
+from agentworld_core.planning.topology import plan_world, settings_revision
 from tests.unit.core.manifests.samples import validator, world
 from tests.unit.core.membership.worlds import signer, statement, successor
 from tests.unit.core.planning.test_membership import GOVERNANCE, NAMES, directory
@@ -57,10 +57,16 @@ def situation(
     """
     healthy = {"sync_state": IN_SYNC, "voting": True, "directory": Epoch(epoch=1), "progress": IDLE}
     said, validators = known.pop("said", {}), known.pop("validators", ())
-    answers = {name: NodeStatus(**{"node_id": name, **healthy, **said.get(name, {})}) for name in NAMES}
+    topology = plan_world(world(**{"validators": {"replicas": 4}, **spec}), validators, [])
+    healthy["settings_revision"] = settings_revision(topology.world.spec)
+    peer_ids = {member.member_id: member.peer_id for member in CURRENT.members}
+    answers = {
+        name: NodeStatus(**{"node_id": name, "peer_id": peer_ids[name], **healthy, **said.get(name, {})})
+        for name in NAMES
+    }
     found = {"directory": None if len(silent) == len(NAMES) else CURRENT, "plan": PLAN, **membership}
     return ObservedWorld(
-        topology=plan_world(world(**{"validators": {"replicas": 4}, **spec}), validators, []),
+        topology=topology,
         genesis=None,
         statuses={name: status for name, status in answers.items() if name not in silent},
         peer_ids={},
@@ -155,8 +161,8 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
     "they agree by now": (compared("diverged", by_now=""), ""),
     "others were silent": (compared("silent"), ""),
     "a sink lacks a Secret": ({"missing_secrets": ("no Secret pager",)}, "AlertsDelivered SinkSecretMissing"),
-    "alerts are dead": ({"dead_letters": {"aurora-1": (2, 0)}}, "AlertsDelivered DeadLettersGrowing"),
-    "alerts wait": ({"dead_letters": {"aurora-1": (0, 2)}}, ""),
+    "alerts are dead": ({"dead_letters": {"aurora-1": 2}}, "AlertsDelivered DeadLettersGrowing"),
+    "alerts wait": ({"dead_letters": {"aurora-1": 0}}, ""),
     "it is paused": ({"spec": {"paused": True}}, "Paused Paused"),
     "it is hibernated": (
         {"spec": {"hibernated": True}, "silent": NAMES},
@@ -165,7 +171,7 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
             " RevocationsConverged Hibernated AlertsDelivered Hibernated FaultTolerant Hibernated"
         ),
     ),
-    "a field does nothing": ({"spec": {"genesis": {"parameters": {"a": 1}}}}, "FieldsEffective NotYetEffective"),
+    "a field does nothing": ({"spec": {"backup": {"recoveryPoint": "5s"}}}, "FieldsEffective NotYetEffective"),
 }
 
 
@@ -296,9 +302,8 @@ def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost() -> None
     assert "No data is lost" not in conditions_of(situation(reached=7, said=said))["Moving"].message
 
 
-@pytest.mark.parametrize(("version", "reason"), [("0.4.0", "DeadLettersGrowing"), ("0.5.0", "AsExpected")])
-def test_pending_alerts_count_as_replayed_dead_letters_only_on_older_nodes(version: str, reason: str) -> None:
-    before = serialized(conditions_of(situation(dead_letters={"aurora-1": (2, 0)})))
-    now = situation(dead_letters={"aurora-1": (0, 2)})
-    statuses = {name: dataclasses.replace(status, version=version) for name, status in now.statuses.items()}
-    assert conditions_of(dataclasses.replace(now, statuses=statuses), before)["AlertsDelivered"].reason == reason
+def test_alerts_count_as_delivered_once_no_dead_letter_is_left() -> None:
+    before = conditions_of(situation(dead_letters={"aurora-1": 2}))
+    assert before["AlertsDelivered"].reason == "DeadLettersGrowing"
+    after = conditions_of(situation(dead_letters={"aurora-1": 0}), serialized(before))
+    assert after["AlertsDelivered"].reason == "AsExpected"

@@ -587,13 +587,11 @@ async def test_status_reports_the_quorum_across_all_parties(
     assert text == text_snapshot
 
 
-async def test_connected_peers_count_as_in_sync_if_an_older_node_reports_no_members(world: SharedWorld) -> None:
-    directory = world.chain.current
-    earlier = NodeStatus(sync_state=IN_SYNC, connected_peers=(directory.members[1].peer_id, "a stranger"))
-    assert in_step([earlier], directory) == ["bo-0"]
-    assert (
-        in_step([dataclasses.replace(earlier, members=(MemberSeen(node_id="bo-0", connected=True),))], directory) == []
-    )
+async def test_a_connected_member_is_in_sync_only_if_a_node_reports_that(world: SharedWorld) -> None:
+    status = NodeStatus(sync_state=IN_SYNC, connected_peers=(world.chain.current.members[1].peer_id,))
+    assert in_step([status]) == []
+    members = (MemberSeen(node_id="bo-0", connected=True), MemberSeen(node_id="cy-0", connected=True, in_step=True))
+    assert in_step([dataclasses.replace(status, members=members)]) == ["cy-0"]
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ def test_only_a_missing_link_between_running_validators_of_two_parties_is_report
 
 
 def test_a_missing_link_is_still_reported_when_it_costs_the_quorum() -> None:
-    waiting = dataclasses.replace(ADA, sync_state=SYNCING, sync_reason=NOT_COMPARED, lag=0)
+    waiting = dataclasses.replace(ADA, sync_state=SYNCING, sync_reason=NOT_COMPARED, sync_kind="no_quorum", lag=0)
     assert len(list(check_party_links([waiting], ["bo-0"]))) == 1
 
 

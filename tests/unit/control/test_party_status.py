@@ -28,7 +28,9 @@ async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(
     keys = world["ada"].base.keys
     world.chain.silent.update(("cy-0", "di-0"))
     stalled = ProgressVerdict(state="NoQuorum", message="2 of 4 validators are in touch", stalled=True)
-    state = await status_with(world["ada"], sync_state=LAGGING, sync_reason=NOT_COMPARED, progress=stalled)
+    state = await status_with(
+        world["ada"], sync_state=LAGGING, sync_reason=NOT_COMPARED, sync_kind="no_quorum", progress=stalled
+    )
     (note,) = state.notes
     assert note.startswith("QuorumLost: ")
     assert all(token in note for token in ("2 of 4", "cy-0, di-0"))

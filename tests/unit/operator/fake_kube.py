@@ -11,7 +11,7 @@ import copy
 import json
 import marshal
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
@@ -44,8 +44,6 @@ class FakeKube:
         self.forbidden: list[str] = []
         self.why_forbidden = ""
         self.time = "2026-01-01T00:00:00Z"
-        self.prune: Callable[[Object], None] = lambda _wanted: None
-        """Called on each updated object, to drop the fields that the CRDs of an older release do not have."""
         self.reads: Counter[str] = Counter()
         """The number of gets and lists by kind."""
         self.fetched: dict[Key, str | None] = {}
@@ -213,7 +211,7 @@ class FakeKube:
 
     def _store(self, key: Key, wanted: Object) -> Object:
         live = self.objects[key]
-        self.prune(_with_defaults(wanted))
+        _with_defaults(wanted)
         if wanted == live:
             return live
         if key[0] == "Pod" and wanted.get("spec") != live.get("spec"):

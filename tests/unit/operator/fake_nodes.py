@@ -11,6 +11,7 @@ import dataclasses
 import functools
 import json
 from collections.abc import Callable, Iterator
+from importlib import metadata
 from typing import Any
 
 from agentworld_client.credentials import Credentials
@@ -30,7 +31,7 @@ from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, n
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import Evidence, evidence_id
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_core.errors import AgentWorldError
+from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_core.manifests.resources import World, parse_manifest
@@ -45,6 +46,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_operator.fence import check_fence
 from tests.unit.operator.fake_kube import FakeKube, Object
 
+RELEASE = metadata.version("agent-world")
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 read_key = functools.cache(Ed25519Signer.from_pem)
 
@@ -64,6 +66,9 @@ class Node:
     node_id: str
     address: str
     peer_id: str = ""
+    identity: bytes = b""
+    """The private key of ``peer_id`` as PEM. Both are empty if the pod mounts no identity."""
+    image: str = ""
     epoch: int = 1
     synced: bool = False
     revoked: dict[str, Revocation] = dataclasses.field(default_factory=dict)
@@ -138,10 +143,12 @@ class FakeNodes:
         self.recovery_point_ms = 0
         self.bucket_problem = ""
         self.other_worlds: tuple[str, ...] | None = None
-        """The other worlds that the nodes have found in the bucket. Nodes of older releases always report None."""
+        """The other worlds that the nodes have found in the bucket. None until they have listed it."""
         self.unreachable: list[str] = []
         self.unsigned: list[str] = []
         """The pods that return unsigned statuses."""
+        self.releases: dict[str, str] = {}
+        """The version that the nodes report, by image. Other images have the current release."""
         self.image_missing = False
         self.bad_images: list[str] = []
         """Images that cannot be pulled."""
@@ -153,7 +160,7 @@ class FakeNodes:
         """The names of the pods for which the scheduler finds no machine."""
         self.lost_machines: dict[str, str] = {}
         """The claims whose volume is on an unschedulable machine: claim uid -> timestamp since when."""
-        self.sync_reason = ""
+        self.sync_reason = self.sync_kind = ""
         self.roles: dict[str, tuple[str, ...]] = {}
         self.used_percent: dict[str, int] = {}
         self.seconds_left: int | None = None
@@ -198,6 +205,8 @@ class FakeNodes:
 
     def _status(self, node: Node) -> NodeStatus:
         return NodeStatus(
+            world_id=self._genesis().world_id,
+            version=self.releases.get(node.image, RELEASE),
             node_id=node.node_id,
             peer_id=node.peer_id,
             genesis_hash=content_id(encode(self._genesis())),
@@ -223,6 +232,7 @@ class FakeNodes:
             writer_term=self.term,
             sync_state="in_sync" if node.synced else "syncing",
             sync_reason="" if node.synced else self.sync_reason,
+            sync_kind="" if node.synced else self.sync_kind,
             roles=self.roles.get(node.node_id, ("validator", "storage")),
             storage_checked=node.synced,
             state_bytes=self.state_bytes,
@@ -253,7 +263,9 @@ class FakeNodes:
 
     async def signed_status(self, address: str) -> tuple[dict[str, Any], str]:
         node = self._at(address)
-        return await self.status(address), "" if node.pod in self.unsigned else node.peer_id
+        if node.pod in self.unsigned:
+            raise InvalidSignature("the status is unsigned", field="signature")
+        return await self.status(address), node.peer_id
 
     async def genesis(self, address: str) -> Genesis:
         self._at(address)
@@ -405,12 +417,15 @@ class FakeNodes:
                 self.restarts.append(name)
                 annotations = pod["metadata"].get("annotations") or {}
                 node_id = annotations.get("agentworld.dev/node-id", name)
+                identity = self._identity(pod)
                 self.nodes[name] = Node(
                     pod=name,
                     uid=uids[name],
                     node_id=node_id,
                     address=f"{self.network}.{len(self.restarts)}",
-                    peer_id=self._identity(pod),
+                    peer_id=peer_id_of(read_key(identity).public_key) if identity else "",
+                    identity=identity,
+                    image=self._image(pod),
                 )
             if self._refreshes_files(self.nodes[name]):
                 self._load_access(self.nodes[name], pod)
@@ -441,13 +456,13 @@ class FakeNodes:
     def _image(self, pod: Object) -> str:
         return str(pod["spec"]["containers"][0]["image"])
 
-    def _identity(self, pod: Object) -> str:
-        """Return the peer id of the identity that a pod mounts, or "" if it mounts none."""
+    def _identity(self, pod: Object) -> bytes:
+        """Return the private key of the identity that a pod mounts, or no bytes if it mounts none."""
         mounted = [volume["secret"] for volume in pod["spec"]["volumes"] if volume["name"] == "identity"]
         if not mounted:
-            return ""
+            return b""
         stored = self.kube.read("Secret", mounted[0]["secretName"])["data"][mounted[0]["items"][0]["key"]]
-        return peer_id_of(read_key(base64.b64decode(stored)).public_key)
+        return base64.b64decode(stored)
 
     def _deployment(self, kind: str) -> None:
         """Act as the Deployment controller: keep the desired number of pods, and replace one outdated pod per step."""

@@ -13,7 +13,7 @@ import zlib
 from typing import Any
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.status import NO_PEER, NOT_COMPARED, NodeStatus
+from agentworld_client.status import NO_PEER, NOT_COMPARED, NodeStatus, SyncKind
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import (
     FORKED,
@@ -231,7 +231,9 @@ class SlowNodes(FakeNodes):
     def _status(self, node: Node) -> NodeStatus:
         status = dataclasses.replace(super()._status(node), roles=self._roles(node))
         if node.synced and (problem := self._contact_problem(node)):
-            status = dataclasses.replace(status, sync_state="lagging", sync_reason=problem)
+            status = dataclasses.replace(
+                status, sync_state="lagging", sync_reason=problem, sync_kind=SyncKind.NO_QUORUM
+            )
         prefix, height = self._uploaded.get(node.uid, (None, 0))
         if prefix is None or prefix != prefix_of(node.settings):
             return status

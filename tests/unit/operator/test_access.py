@@ -238,19 +238,6 @@ async def test_no_validator_is_replaced_while_the_access_secret_cannot_be_writte
     assert condition(harness, "Degraded") == ("True", "ForeignObject" if is_foreign else "ObjectsRefused")
 
 
-async def test_canary_keeps_an_image_without_access_control_from_replacing_a_validator() -> None:
-    harness = await running(1, gateway={"replicas": 0})
-    set_tokens(harness, TEAM)
-    await harness.once()
-    (check,) = harness.kube.read("Pod", "aurora-0.canary")["spec"]["initContainers"]
-    assert check["args"] == ["node", "--access-file", "unused", "--help"]
-    state = {"terminated": {"exitCode": 2, "message": "Error: No such option: --access-file"}}
-    status = {"phase": "Failed", "initContainerStatuses": [{"name": "access", "state": state}]}
-    harness.kube.merge("Pod", "aurora-0.canary", {"status": status})
-    await harness.once()
-    assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "ImageTooOld"))
-
-
 async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key() -> None:
     harness = await protected()
     token, uid = entry(harness), harness.kube.read("World", "aurora")["metadata"]["uid"]

@@ -85,8 +85,8 @@ class Operator:
         return True
 
 
-class ReleasedOperator:
-    """The election of release 0.2.0: it renews the Lease of the namespace all the time, and knows no annotations."""
+class UnelectedOperator:
+    """An operator without an election, which renews the Lease of the namespace all the time."""
 
     def __init__(self, kube: FakeKube, name: str, clock: Clock):
         self.lease = KeptLease(kube, NAMESPACE, LEASE, identity=f"system/{name}", clock=clock)
@@ -104,9 +104,9 @@ class ReleasedOperator:
 
 
 def operators(*names: str) -> tuple[Any, ...]:
-    """Return a cluster, a clock and an operator for each pod name. A name with ``old`` in it runs 0.2.0."""
+    """Return a cluster, a clock and an operator for each pod name. A name with ``unelected`` in it has no election."""
     kube, clock = FakeKube(), Clock()
-    return kube, clock, *((ReleasedOperator if "old" in name else Operator)(kube, name, clock) for name in names)
+    return kube, clock, *((UnelectedOperator if "unelected" in name else Operator)(kube, name, clock) for name in names)
 
 
 async def seconds_until_it_leads(operator: Any, clock: Clock) -> float:
@@ -159,7 +159,7 @@ async def test_the_standby_takes_over_all_namespaces_as_soon_as_it_is_elected(is
 
 
 async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help() -> None:
-    _, clock, old, new, restored = operators("aw-old-a", "aw-2-b", "aw-old-c")
+    _, clock, old, new, restored = operators("aw-unelected-a", "aw-2-b", "aw-unelected-c")
     for _ in range(10):
         assert (await old.turn(), await new.turn()) == (True, False)
         clock.now += RETRY_SECONDS
@@ -185,7 +185,7 @@ async def test_replicas_without_permission_for_their_election_keep_the_lease_of_
 
 @pytest.mark.parametrize("seed", few_of(range(20)))
 async def test_no_two_operators_may_write_at_once_whichever_are_frozen_or_miss_events(seed: int) -> None:
-    _, clock, *all_operators = operators("aw-1-a", "aw-1-b", "other-1-a", "aw-old-a")
+    _, clock, *all_operators = operators("aw-1-a", "aw-1-b", "other-1-a", "aw-unelected-a")
     rng, writers, awake = random.Random(seed), set(), all_operators
     for step in range(1500):
         if step % 40 == 0:

@@ -446,18 +446,6 @@ async def test_pod_with_an_unknown_identity_is_ignored_and_restarted() -> None:
     assert len(harness.nodes.chain) == 1
 
 
-@pytest.mark.slow
-async def test_unsigned_status_is_ignored_from_a_pod_that_has_signed_before() -> None:
-    harness = await running(4)
-    await harness.once()
-    harness.nodes.unsigned = ["aurora-1"]
-    await harness.once()
-    assert harness.status("Validator", "aurora-1")["phase"] == "Starting"
-    harness.restart()  # A new operator cannot know that the pod has signed before, and older nodes never sign.
-    await harness.once()
-    assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
-
-
 async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key(
     text_snapshot: SnapshotAssertion,
 ) -> None:

@@ -25,7 +25,6 @@ from agentworld_operator.plan.pods import (
     volume_claim,
 )
 from agentworld_operator.plan.sinks import plan_sinks
-from agentworld_operator.reconcile.followers import FORMER_DEFAULT_RESOURCES
 from agentworld_operator.resources.objects import labels, selector
 from tests.unit.core.manifests.samples import validator, world
 
@@ -331,15 +330,14 @@ def test_validator_template_hash_is_unchanged_since_the_release(
 @pytest.mark.parametrize(
     ("spec", "released"),
     [
-        ({}, "f8d943341c317301"),
-        (CHANGED, "c4108ed8f6053555"),
+        ({}, "dcd1a01942b54b4a"),
+        (CHANGED, "973499978629e832"),
         ({"gateway": {"template": {key: TEMPLATE[key] for key in TEMPLATE if key != "storage"}}}, "a104f09c6dbb5ab7"),
     ],
 )
 def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
-    """``released`` is the hash that the first operator with automatic rollouts wrote on Deployments."""
-    resources = None if "template" in spec.get("gateway", {}) else FORMER_DEFAULT_RESOURCES
-    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE, resources=resources) == released
+    """``released`` is the hash that operator 0.6.0 writes on Deployments."""
+    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
 
 
 def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:

@@ -13,13 +13,11 @@ from agentworld_operator.resources.objects import REQUESTED_IMAGE, TEMPLATE_HASH
 from tests.unit.operator.harness import Harness, running
 
 
-def rewrite_images(harness: Harness, image: str, *, has_record: bool) -> None:
+def rewrite_images(harness: Harness, image: str) -> None:
     """Make it look as if admission had replaced the image of the validator and of the gateways' Deployment."""
     template = harness.kube.read("Deployment", "aurora-gateway")["spec"]["template"]
     for pod in (harness.kube.read("Pod", "aurora-0"), template):
         pod["spec"]["containers"][0]["image"] = image
-        if not has_record:
-            del pod["metadata"]["annotations"][REQUESTED_IMAGE]
     harness.nodes.templates = dict.fromkeys(harness.nodes.templates, copy.deepcopy(template))
 
 
@@ -37,16 +35,15 @@ async def reconcile_without_a_turn(harness: Harness) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("image", "has_record", "edit"),
+    ("image", "edit"),
     [
-        ("mirror.example/x@sha256:00", True, {"metadata": {"annotations": {"agentworld.dev/restarted-at": "now"}}}),
-        ("mirror.example/node:1", False, {"metadata": {"annotations": {"agentworld.dev/restarted-at": "now"}}}),
-        ("mirror.example/x@sha256:00", False, {"spec": {"image": {"tag": "3"}}}),
+        ("mirror.example/x@sha256:00", {"metadata": {"annotations": {"agentworld.dev/restarted-at": "now"}}}),
+        ("mirror.example/x@sha256:00", {"spec": {"image": {"tag": "3"}}}),
     ],
 )
-async def test_default_image_waits_for_a_turn_and_an_edit_does_not(image: str, has_record: bool, edit: Object) -> None:
+async def test_default_image_waits_for_a_turn_and_an_edit_does_not(image: str, edit: Object) -> None:
     harness = await running(1)
-    rewrite_images(harness, image, has_record=has_record)
+    rewrite_images(harness, image)
     before = hashes(harness)
     harness.image = "node:2"
     harness.restart()

@@ -8,12 +8,9 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.ids import peer_id_of
-from agentworld_core.manifests.pod_template import FollowerTemplate
 from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer
-from agentworld_operator.reconcile.followers import FORMER_DEFAULT_RESOURCES
 from agentworld_operator.reconcile.world import reconcile_world
-from agentworld_operator.resources.objects import TEMPLATE_HASH
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness, running
 
@@ -140,17 +137,6 @@ async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
     for _ in range(2):
         await reconcile_world(harness.context, "default", "aurora")
     assert images(harness) == ["node:1"] * 4
-
-
-@pytest.mark.slow
-async def test_older_nodes_that_report_no_peer_id_are_replaced_too(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    harness = await running(4)
-    monkeypatch.setattr(harness.nodes, "_identity", lambda _pod: "")
-    harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    watch = await RolloutRecorder(harness).settle()
-    assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
 
 
 @pytest.mark.slow
@@ -309,11 +295,8 @@ async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("noted", [True, False])
-async def test_new_default_image_waits_for_a_rollout_slot(noted: bool) -> None:
+async def test_new_default_image_waits_for_a_rollout_slot() -> None:
     harness = await running(4)
-    if not noted:  # The first operator releases wrote no template hash on Deployments.
-        harness.kube.merge("Deployment", "aurora-gateway", {"metadata": {"annotations": {TEMPLATE_HASH: None}}})
     upgrade(harness, "node:2")
     for other in ("default/a", "default/b", "default/c"):
         harness.context.turns.take(other, now_ms=harness.now_ms)
@@ -325,40 +308,6 @@ async def test_new_default_image_waits_for_a_rollout_slot(noted: bool) -> None:
     await watch.settle()
     assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 4, "node:2", 3)
     assert harness.context.turns.taken == ["default/a", "default/c"], "the next World may begin"
-
-
-def gateway_memory(harness: Harness) -> str:
-    pod_spec = harness.kube.read("Deployment", "aurora-gateway")["spec"]["template"]["spec"]
-    return str(pod_spec["containers"][0]["resources"]["limits"]["memory"])
-
-
-async def running_with_former_default_resources() -> Harness:
-    """Return a World without a gateway template, whose Deployment has the resources and the hash of release 0.2.0."""
-    harness = await running(1, gateway={"template": {"resources": FORMER_DEFAULT_RESOURCES}})
-    harness.kube.merge("World", "aurora", {"spec": {"gateway": {"template": None}}})
-    await harness.settle()
-    assert "template" not in harness.kube.read("World", "aurora")["spec"]["gateway"]
-    assert (gateway_memory(harness), progress(harness)) == ("1Gi", ("False", "AsExpected"))
-    return harness
-
-
-async def test_new_default_memory_limit_arrives_with_the_next_image_and_waits_for_a_rollout_slot() -> None:
-    harness = await running_with_former_default_resources()
-    upgrade(harness, "node:2")
-    for other in ("default/a", "default/b", "default/c"):
-        harness.context.turns.take(other, now_ms=harness.now_ms)
-    await harness.settle()
-    assert (gateway(harness), gateway_memory(harness)) == ("node:1", "1Gi")
-    harness.context.turns.end("default/b")
-    await harness.settle(limit=120)
-    assert (gateway(harness), gateway_memory(harness)) == ("node:2", "2Gi")
-
-
-async def test_declaring_the_new_default_memory_limit_applies_it_at_once() -> None:
-    harness = await running_with_former_default_resources()
-    harness.apply("World", "aurora", gateway={"template": {"resources": FollowerTemplate().resources}})
-    await harness.settle()
-    assert gateway_memory(harness) == "2Gi"
 
 
 async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_not_validators() -> None:

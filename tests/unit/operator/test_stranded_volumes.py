@@ -125,6 +125,7 @@ async def test_malformed_machine_name_is_not_inserted_into_a_suggested_command()
 async def test_validator_on_a_new_volume_reports_the_member_that_it_waits_for() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-3"]
+    harness.nodes.sync_kind = "votes_lost"
     harness.nodes.sync_reason = f"{VOTE_RECORD_LOST}, so it waits for aurora-2 to report its earlier votes"
     await harness.settle()
     assert harness.message("Validator", "aurora-3", "Ready") == harness.nodes.sync_reason

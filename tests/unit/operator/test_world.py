@@ -197,13 +197,12 @@ async def test_replica_field_overridden_by_the_world_template_is_reported(text_s
 
 async def test_cached_state_of_a_deleted_pod_is_dropped() -> None:
     harness = await running(2)
+    harness.nodes.nodes["aurora-1"].image, harness.nodes.releases = "old", {"old": "0.5.0"}
     await harness.once()
-    before = set(harness.context.signing_pods)
+    assert len(harness.context.unsupported_nodes) == 1
     harness.kube.remove("Pod", "aurora-1")
     await harness.settle()
-    known = harness.context.signing_pods
-    assert len(known) == len(before)
-    assert known != before
+    assert harness.context.unsupported_nodes == {}
 
 
 async def test_deleted_pod_is_recreated_with_its_volume() -> None:
@@ -266,12 +265,12 @@ async def test_each_node_gets_a_valid_configuration() -> None:
 async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
     harness = await running(1)
     pods = {name: harness.kube.read("Pod", name)["metadata"] for name in harness.kube.names("Pod")}
-    revocation = {"reconcileInterval": "5s", "autoRevokeMissingKeys": False}
+    revocation = {"reconcileInterval": "5s"}
     harness.apply("World", "aurora", revocation=revocation, logging={"level": "debug"}, network={"libp2p": False})
     await harness.settle()
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     settings = NodeSettings.from_dict(json.loads(files["settings.json"]))
-    assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000, auto_revoke_missing_keys=False)
+    assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000)
     assert (settings.logging.level, settings.network.libp2p) == ("debug", False)
     assert harness.condition("World", "aurora", "Progressing")[0] == "False", "no pod is outdated"
     for name, before in pods.items():
@@ -714,32 +713,6 @@ async def test_evidence_row_of_an_older_operator_gets_its_proof_without_a_second
     await harness.settle()
     assert [harness.status("Validator", "aurora-2")["evidence"], harness.world["evidence"]] == shown
     assert len(harness.events("Equivocation")) == told
-
-
-@pytest.mark.slow
-async def test_status_fields_pruned_by_older_crds_are_not_resent_until_something_changes() -> None:
-    def prune(stored: dict[str, Any]) -> None:
-        for row in (stored.get("status") or {}).get("evidence", []):
-            row.pop("proof", None)
-
-    harness = await running(4)
-    harness.kube.prune = prune
-    found = voted_twice(harness, "aurora-2")
-    harness.nodes.proofs = [found]
-    await harness.settle()
-    assert [row["hash"] for row in harness.world["evidence"]] == [evidence_id(found)]
-    harness.kube.prune = lambda _stored: None
-    before = len(harness.kube.writes)
-    await harness.once()
-    assert harness.kube.writes[before:] == [], "nothing tells that there are other definitions now"
-    harness.apply("World", "aurora", {"labels": {"any": "change"}})
-    await harness.settle()
-    assert harness.world["evidence"][0]["proof"]
-    assert "proof" not in harness.status("Validator", "aurora-2")["evidence"][0]
-    harness.restart()
-    await harness.settle()
-    assert harness.status("Validator", "aurora-2")["evidence"][0]["proof"]
-    assert len(set(harness.events("Equivocation"))) == 1
 
 
 async def test_forged_equivocation_evidence_is_ignored() -> None:

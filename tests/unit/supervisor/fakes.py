@@ -202,6 +202,7 @@ class FakePoller(StatusPoller):
             progress=chain.progress.get(config.node_id, IDLE),
             alerts=chain.alerts.get(config.node_id, AlertsState()),
             access_revision=self._access_revision(config.node_id),
+            settings_revision=json.loads(self._home.settings_file.read_text())["revision"],
         )
 
     def _access_revision(self, node_id: str) -> str:

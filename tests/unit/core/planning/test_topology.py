@@ -137,8 +137,6 @@ def test_explicit_validator_key_replaces_the_implied_one() -> None:
         ("spec.validatorId", {}, [validator("v", validatorId="aurora-0")], []),
         ("spec.validatorId", {}, [validator("v", validatorId="aurora-gateway-0")], []),
         ("metadata.name", {}, [], [key("aurora-0", validator="elsewhere")]),
-        ("metadata.name", {}, [validator("aurora-sequencer")], []),
-        ("metadata.name", {}, [validator("aurora-replay-x")], []),
     ],
 )
 def test_invalid_topology_is_reported_as_a_problem_with_a_remedy(

@@ -1,0 +1,230 @@
+"""The upgrade of a World whose pods run a release that cannot be upgraded by a rolling update."""
+
+from typing import Any
+
+import pytest
+
+from agentworld_operator.reconcile.releases import is_supported
+from tests.unit.operator.harness import Harness, running
+
+REQUIRED = "HibernationRequired"
+OLD, NEW = "node:1", "node:2"
+PODS = ["aurora-0", "aurora-1", "aurora-2", "aurora-3", "aurora-gateway-0"]
+
+
+async def upgraded(release: str, **spec: Any) -> Harness:
+    """Return a World whose nodes report a release, under a new operator that has not reconciled it yet."""
+    harness = await running(4, **spec)
+    harness.nodes.commit(5)
+    await harness.settle()
+    harness.nodes.releases = {node.image: release for node in harness.nodes.nodes.values()}
+    harness.image = NEW
+    harness.restart()
+    return harness
+
+
+def uids(harness: Harness, kind: str = "Pod") -> dict[str, str]:
+    return {key[2]: obj["metadata"]["uid"] for key, obj in harness.kube.objects.items() if key[0] == kind}
+
+
+def images(harness: Harness) -> set[str]:
+    return {obj["spec"]["containers"][0]["image"] for key, obj in harness.kube.objects.items() if key[0] == "Pod"}
+
+
+def crash(harness: Harness, name: str) -> None:
+    """Put a pod into a crash loop. It lasts until the next step of the nodes."""
+    harness.nodes.unreachable.append(name)
+    container = {"name": "node", "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
+    harness.kube.merge("Pod", name, {"status": {"containerStatuses": [container]}})
+
+
+async def hibernate_and_wake(harness: Harness) -> None:
+    harness.apply("World", "aurora", hibernated=True)
+    await harness.settle()
+    assert (uids(harness), harness.world["phase"]) == ({}, "Hibernated")
+    assert harness.condition("World", "aurora", "Degraded")[0] == "False"
+    harness.apply("World", "aurora", hibernated=False)
+    await harness.settle()
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"),
+    [("0.5.0", False), ("", False), ("0.6.0", True), ("0.7.0.dev1+own", True), ("0.10.0", True), ("1.0.0", True)],
+)
+def test_releases_are_compared_as_numbers(version: str, expected: bool) -> None:
+    assert is_supported(version) is expected
+
+
+async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
+    harness = await upgraded("0.6.0")
+    await harness.settle()
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+    assert harness.events(REQUIRED) == []
+
+
+@pytest.mark.parametrize(("version", "is_signed"), [("0.5.0", True), ("0.1.0", True), ("0.1.0", False), ("", True)])
+async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version: str, is_signed: bool) -> None:
+    harness = await upgraded(version)
+    harness.nodes.unsigned = [] if is_signed else PODS
+    pods, claims, before = uids(harness), uids(harness, "PersistentVolumeClaim"), harness.world
+    harness.apply("World", "aurora", logging={"level": "debug"})
+    config = harness.kube.read("ConfigMap", "aurora-config")["data"]
+    for _ in range(150):  # longer than any deadline
+        await harness.once()
+
+    assert (uids(harness), images(harness)) == (pods, {OLD})
+    assert harness.kube.read("ConfigMap", "aurora-config")["data"] == config
+    assert harness.world["phase"] == "Degraded"
+    statuses = {"Degraded": "True", "Stalled": "True", "Ready": "Unknown", "Progressing": "False"}
+    for kind, status in statuses.items():
+        assert harness.condition("World", "aurora", kind) == (status, REQUIRED)
+    assert harness.condition("Validator", "aurora-0", "Ready") == ("Unknown", REQUIRED)
+    assert harness.message("World", "aurora", "Degraded") == (
+        f"these pods run release {version or '0.1.0'}, which cannot be upgraded while it runs: {', '.join(PODS)}. No"
+        " pod is replaced or created. Set spec.hibernated to true, wait until the pods have stopped, and set it back"
+        " to false. The World keeps its data"
+    )
+
+    harness.nodes.unsigned = []
+    await hibernate_and_wake(harness)
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+    assert uids(harness, "PersistentVolumeClaim") == claims
+    assert (harness.world["genesisHash"], harness.world["head"]["height"]) == (before["genesisHash"], 5)
+
+
+async def test_a_protected_world_is_recognized_on_its_internal_port() -> None:
+    harness = await upgraded("0.5.0", network={"peers": "Members"})
+    await harness.settle()
+    assert (images(harness), harness.condition("World", "aurora", "Degraded")) == ({OLD}, ("True", REQUIRED))
+    await hibernate_and_wake(harness)
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+
+
+async def test_the_earliest_builds_are_recognized_without_a_signature_or_a_version(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = await upgraded("0.1.0")
+    harness.nodes.unsigned, answer = PODS, harness.nodes.status
+
+    async def without_version(address: str) -> dict[str, Any]:
+        return {name: value for name, value in (await answer(address)).items() if name != "version"}
+
+    monkeypatch.setattr(harness.nodes, "status", without_version)
+    await harness.once()
+    assert "run release 0.1.0" in harness.message("World", "aurora", "Degraded")
+
+
+async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
+    harness = await running(4)
+    harness.nodes.unsigned = ["aurora-1"]
+    await harness.once()
+    assert harness.world["validators"]["summary"] == "3/4"
+    assert harness.condition("World", "aurora", "Degraded")[1] != REQUIRED
+
+
+async def test_no_new_node_starts_beside_unsupported_ones() -> None:
+    harness = await upgraded("0.5.0")
+    harness.kube.remove("Pod", "aurora-1")
+    crash(harness, "aurora-2")
+    pods = uids(harness)
+    harness.apply("World", "aurora", validators={"replicas": 5}, observers={"replicas": 1})
+    await harness.settle()
+    assert (uids(harness), images(harness)) == (pods, {OLD})
+
+
+async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operator_restarts() -> None:
+    harness = await upgraded("0.5.0")
+    pods = uids(harness)
+    await harness.once()
+    for name in PODS:
+        crash(harness, name)
+    harness.restart()
+    await harness.settle()
+    assert uids(harness) == pods
+    assert harness.condition("World", "aurora", "Degraded") == ("True", REQUIRED)
+
+
+@pytest.mark.parametrize(("release", "image"), [("0.5.0", OLD), ("0.6.0", NEW)])
+async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: str, image: str) -> None:
+    harness = await upgraded(release)
+    harness.nodes.unreachable = [*PODS]
+    harness.kube.remove("Pod", "aurora-3")
+    pods = uids(harness)
+    await harness.settle()
+    assert (uids(harness), images(harness)) == (pods, {OLD})
+    assert harness.outcome.requeue_seconds is not None
+
+    harness.nodes.unreachable = []
+    await harness.settle()
+    assert images(harness) == {image}
+
+
+async def test_network_policies_are_repaired_while_the_release_is_unknown() -> None:
+    harness = await upgraded("0.6.0")
+    harness.nodes.unreachable, policies = [*PODS], [*uids(harness, "NetworkPolicy")]
+    harness.kube.remove("NetworkPolicy", policies[0])
+    await harness.once()
+    assert sorted(uids(harness, "NetworkPolicy")) == sorted(policies)
+
+
+@pytest.mark.parametrize("crashed", [["aurora-1"], PODS])
+async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[str]) -> None:
+    harness = await upgraded("0.6.0")
+    for name in crashed:
+        crash(harness, name)
+    await harness.reconcile()
+    assert "aurora-1" not in uids(harness)
+    harness.nodes.unreachable = []
+    await harness.settle()
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+
+
+async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() -> None:
+    harness = await upgraded("0.5.0")
+    await harness.once()
+    terminating = harness.kube.read("Pod", "aurora-0")
+    harness.apply("World", "aurora", hibernated=True)
+    await harness.settle()
+    harness.kube.objects["Pod", "default", "aurora-0"] = terminating
+    harness.kube.merge("Pod", "aurora-0", {"metadata": {"deletionTimestamp": harness.kube.time, "finalizers": ["a/b"]}})
+    harness.apply("World", "aurora", hibernated=False)
+    harness.restart()
+    await harness.reconcile()
+    assert [*uids(harness)] == ["aurora-0"]
+    assert harness.kube.read("Deployment", "aurora-gateway")["spec"]["replicas"] == 0
+
+    del harness.kube.objects["Pod", "default", "aurora-0"]
+    await harness.settle()
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+
+
+@pytest.mark.parametrize("image", [{"tag": "stable"}, {"digest": "sha256:" + "0" * 64}])
+async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image: dict[str, str]) -> None:
+    harness = await upgraded("0.5.0", image=image)
+    await harness.settle()
+    assert "change or remove spec.image" in harness.message("World", "aurora", "Degraded")
+
+    pods = uids(harness)
+    harness.apply("World", "aurora", image=None)
+    await harness.settle()
+    assert uids(harness) == pods
+    await hibernate_and_wake(harness)
+    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+
+
+async def test_an_unsupported_default_image_points_to_the_chart() -> None:
+    harness = await upgraded("0.5.0")
+    harness.image = OLD
+    harness.restart()
+    await harness.settle()
+    assert "the Helm value node.image" in harness.message("World", "aurora", "Degraded")
+
+
+async def test_a_validator_cannot_prevent_its_revocation_by_reporting_an_unsupported_release() -> None:
+    harness = await running(4)
+    harness.nodes.nodes["aurora-1"].image = "forged"
+    harness.nodes.releases = {"forged": "0.5.0"}
+    key_id = harness.nodes.nodes["aurora-1"].active
+    harness.apply("MembershipKey", "aurora-1", revoked=[{"keyId": key_id}])
+    await harness.settle()
+    assert key_id in harness.nodes.nodes["aurora-0"].revoked
