@@ -177,7 +177,7 @@ class PlayerRules(PlayersSpec):
     issuer_keys: Annotated[str, text(MAX_KEY_SET_BYTES)] = ""
     """The issuer's JSON Web Key Set if the control plane supplies it. Otherwise each node fetches the keys itself."""
     key_sets: Annotated[Mapping[str, str], string_map(MAX_KEY_SET_BYTES)] = dataclasses.field(default_factory=dict)
-    """The same for the entries of ``issuers``, by URL. A node of 0.3.0 would trust ``issuer_keys`` for ``issuer``."""
+    """The same for the entries of ``issuers``, by URL."""
     ca_bundle: Annotated[str, text(MAX_CA_BUNDLE_BYTES)] = ""
     """The CAs of ``spec.trust.caBundle``, for nodes that fetch the keys. Gateways have no other copy of them."""
 
@@ -211,7 +211,6 @@ class AccessPolicy:
     clients: ClientRules | None = None
     players: PlayerRules | None = None
     revocations: TokenRevocations | None = None
-    """A node of a release that ignores this field computes another revision, so it never counts as up to date."""
     tls: ServerCertificate | None = None
     peers: Annotated[str, choice("Anyone", "Members")] = "Anyone"
     allowed_peers: Annotated[tuple[str, ...], unique_strings(text(128), 256)] = ()
@@ -242,9 +241,8 @@ class AccessPolicy:
             raise violation from None
 
 
-# A node of a release without the role Player rejects a file with an unknown role, and keeps its previous policy. A
-# token that was lowered from Submit to Player would keep its rights there, and no revocation would apply. The file
-# therefore has the rules for players in a field of their own. Such a node ignores that field, and refuses all players.
+# The file has the rules for players in a field of their own. The revision is a digest of the file, and nodes and
+# control plane must compute the same one while they are upgraded, so this layout cannot change.
 _PLAYER_RULES_FIELD = "playerClients"
 _PLAYER_ROLES = (Role.PLAYER.value, Role.VIEW.value)
 

@@ -4,7 +4,4 @@ Before the operator replaces a validator's pod, it runs a canary pod to check th
 """
 
 REQUIRED_FORMAT_VARIABLE = "AGENTWORLD_REQUIRED_DATA_FORMAT"
-"""If this environment variable is set, ``agentworld version`` fails unless it can read the given data format.
-
-We use a variable because version 0.1.0 would reject an unknown command-line option.
-"""
+"""If this environment variable is set, ``agentworld version`` fails unless it can read the given data format."""

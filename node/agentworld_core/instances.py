@@ -8,7 +8,7 @@ That alone would let a copy in through a member that happens to lack a connectio
 therefore starts with a *search*: it talks only to its own nodes until the other members have looked for its original.
 A member that finds the original passes on a *sign of life*, which no other party can forge.
 
-"Instances" in docs/reference/wire-format.md describes the exchange.
+"Instances" in docs/develop/peer-protocol.md describes the exchange.
 """
 
 from __future__ import annotations
@@ -153,8 +153,7 @@ def find_rivals(peer: Claimant, connected: Collection[Claimant]) -> list[str]:
 
     def is_rival(other: Claimant) -> bool:
         if other.peer_id == peer.peer_id and other.claim.own_id != peer.claim.own_id:
-            # One of the two may run a release without instances.
-            return bool(other.claim.own_id) or peer.claim.is_isolated
+            return True
         # Anyone can claim anything, so a non-member counts only if this node has chosen it, and never against a member.
         return other.conflicts_with(peer) and (other.is_member or (other.is_dialed and not is_vouched_for))
 

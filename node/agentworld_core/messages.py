@@ -1,8 +1,8 @@
 """The messages of the wire protocol and the ledger.
 
 Schema numbers, fields and field order never change. New fields are appended and may be absent, and numbers are never
-reused. Times (``*_ms``) are integer milliseconds since the Unix epoch. Heights, terms, epochs and nonces are unsigned
-64-bit integers. Content ids are 64 hex digits, and keys and signatures are raw bytes.
+reused; 34 and 35 are retired. Times (``*_ms``) are integer milliseconds since the Unix epoch. Heights, terms, epochs
+and nonces are unsigned 64-bit integers. Content ids are 64 hex digits, and keys and signatures are raw bytes.
 
 The class docstrings and the field comments are published in docs/reference/wire-messages.md. Run
 ``hack/generate-docs`` after changing them.
@@ -30,7 +30,6 @@ from agentworld_core.codec import (
     Value,
     bytes_up_to,
     decode,
-    decode_value,  # noqa: F401 - released programs may import it from here
     decode_without_floats,
     encode_value,
     items_up_to,
@@ -544,9 +543,7 @@ def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
 
 # Initial state in the genesis.
 #
-# The state is split into pieces, which follow the modules as pseudo-modules. Releases without this feature can thus
-# still decode the genesis, and report that the world needs a newer protocol version. They would report a new field as
-# corruption.
+# The state is split into pieces, which follow the modules as pseudo-modules.
 
 GENESIS_LIMIT = 16 * 1024 * 1024
 """The maximum size of a genesis in bytes. Without an initial state, a genesis is smaller than 1 MiB."""
@@ -555,10 +552,7 @@ _STATE_PIECE_MANIFEST = encode_value({"module_id": "first-state", "version": "0"
 
 
 def pieces_of(state: bytes) -> tuple[GenesisModule, ...]:
-    """Split a fork's encoded initial state into pieces that its genesis stores as if they were modules.
-
-    This form lets older releases decode the genesis, and report that it needs a newer protocol version.
-    """
+    """Split a fork's encoded initial state into pieces that its genesis stores as if they were modules."""
     size = MAX_GENESIS_MODULE_BYTES
     return tuple(
         [GenesisModule(_STATE_PIECE_MANIFEST, state[start : start + size]) for start in range(0, len(state), size)]

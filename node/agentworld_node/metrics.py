@@ -150,9 +150,9 @@ METRICS: dict[str, tuple[str, str]] = {
         "counter",
         "Total number of comparisons of this node's revoked keys with another member's, by outcome",
     ),
-    "agentworld_parts_total": (
+    "agentworld_proposal_batches_total": (
         "counter",
-        "Total number of parts of large proposals, by outcome (fetched, refused, wrong or served)",
+        "Total number of batches of large proposals, by outcome (fetched, refused, wrong or served)",
     ),
     "agentworld_evidence_total": ("counter", "Total number of equivocations (conflicting votes) detected"),
     "agentworld_evidence": ("gauge", "Number of equivocation proofs stored on this node"),

@@ -20,7 +20,6 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client import keys
-from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode, encode
@@ -31,13 +30,11 @@ from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
     NotFound,
-    Unsupported,
     WrongWorld,
 )
 from agentworld_core.ids import check_hash, check_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
-from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
 from agentworld_node.access_file import AccessFile
@@ -91,8 +88,7 @@ class SyncReport:
 class Origin:
     """The trust anchor of an observer (world id and genesis hash) and its first peers.
 
-    Each peer is a ``host:port`` or a multiaddress. ``genesis_file`` is needed only if the peers run the first release,
-    which does not serve the genesis.
+    Each peer is a ``host:port`` or a multiaddress. With ``genesis_file``, the genesis is not downloaded.
     """
 
     world_id: str
@@ -139,11 +135,8 @@ class Origin:
     def _explain_failure(self, error: AgentWorldError) -> AgentWorldError:
         """Translate a failure to fetch the genesis into an error with a remedy for the user."""
         if isinstance(error, ProtocolUnavailable):
-            remedy = (
-                "download the genesis from a gateway (GET /v1/genesis, Accept: application/cbor) and add "
-                "--genesis-file FILE"
-            )
-            return Unsupported("the peer runs an older release that does not serve the genesis", remedy=remedy)
+            message, remedy = "the peer does not serve the genesis", "specify a running node of the world"
+            return NotAvailable(message, field="--peer", value=", ".join(self.peers), remedy=remedy)
         if isinstance(error, RequestFailed) and error.remote_code == WrongWorld.code:
             remedy = "specify a peer of this world, or set --world to the peer's world"
             return WrongWorld(
@@ -163,11 +156,6 @@ class Origin:
             remedy=(
                 "check that the node is running and that the address and peer ID are correct. Use the peer-to-peer "
                 "port, not the gateway's HTTP port"
-            )
-            + (
-                f". Connecting to nodes of older releases requires libp2p: {notice}"
-                if (notice := libp2p_notice())
-                else ""
             ),
         )
 
@@ -239,16 +227,9 @@ class Observer:
             if progress != last_progress:
                 last_progress, last_progress_at = progress, loop.time()
             elif loop.time() - last_progress_at > STALL_SECONDS:
-                await self._check_peers()
+                await self._origin.fetch_genesis(self.node.network)  # raises if the peers are silent or wrong
                 last_progress_at = loop.time()
             await asyncio.sleep(POLL_SECONDS)
-
-    async def _check_peers(self) -> None:
-        """Fetch the genesis again as a probe, and raise an error if the peers are unreachable or the wrong ones."""
-        try:
-            await self._origin.fetch_genesis(self.node.network)
-        except Unsupported as error:
-            log.debug("a peer that runs an older release does not serve the genesis: %s", error)
 
     def _report(self) -> SyncReport:
         heads = Counter(self.node.sync.heads)
@@ -305,7 +286,7 @@ async def observe(
         access = None
         if access_path is not None:
             access = AccessFile(access_path, internal_port=internal_port, identity=identity)
-        network = network or TlsNetwork(NetworkConfig(seed=identity.seed), libp2p=lambda: _may_need_libp2p(genesis))
+        network = network or TlsNetwork(NetworkConfig(seed=identity.seed))
         stack.push_async_callback(network.stop)
         await network.start()
         network.set_peers(peers)
@@ -349,14 +330,6 @@ def _explain_temporary_identity() -> Iterator[None]:
         yield
     except PeerRefused as error:
         raise PeerRefused(error.message, remedy=remedy) from error
-
-
-def _may_need_libp2p(genesis: Genesis | None) -> bool:
-    """Return whether to enable libp2p: it is installed, and the world may have nodes that lack the TLS transport.
-
-    Until the genesis is known, any world may have such nodes.
-    """
-    return not libp2p_notice() and (genesis is None or NetworkSpec().is_libp2p_enabled(genesis.parameters.rules))
 
 
 def _load_local_genesis(folder: Path, origin: Origin) -> Genesis | None:

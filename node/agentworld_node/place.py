@@ -56,8 +56,6 @@ def _is_here(place: Place) -> bool:
         payload = Path(place.token_file).read_text().split(".")[1]
         claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
         return claims["kubernetes.io"]["serviceaccount"]["uid"] in place.accounts
-    except FileNotFoundError:
-        return True  # an operator before 0.5.0 has created this pod or its template
     except (OSError, ValueError, LookupError, TypeError) as error:
         message = f"cannot be read as a ServiceAccount token: {error}"
         raise InvalidField(

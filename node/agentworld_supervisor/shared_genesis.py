@@ -29,11 +29,11 @@ from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.genesis import check_founded_together
 from agentworld_core.planning.topology import Topology
+from agentworld_node.membership.draft_exchange import FOUNDING
 from agentworld_node.network.interface import MIB, Network, Peer, check_not_refused
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_RESPONSE, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
-from agentworld_node.sync.genesis_check import FOUNDING
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_supervisor.fleet import bind_address
 from agentworld_supervisor.world_dir import WorldDir

@@ -185,7 +185,7 @@ class Chaos:
                 links = LinksObserved(absent=frozenset(absent), round_trips_ms=round_trips_ms)
                 node.later(0, functools.partial(node.step, links))
 
-    # Lost disks, within the assumptions of "Vote recovery" in docs/reference/consensus-protocol.md
+    # Lost disks, within the assumptions of "Vote recovery" in docs/develop/consensus-protocol.md
 
     def _lost_disk(self) -> None:
         if (node := self._dispensable_node()) is not None:

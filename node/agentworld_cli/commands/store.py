@@ -39,7 +39,7 @@ pins_app = command_group(
 
 DataOption = Annotated[
     Path,
-    typer.Option(*NODE_DATA, metavar="DIR", help="The node's data directory, which contains world.sqlite."),
+    typer.Option(NODE_DATA, metavar="DIR", help="The node's data directory, which contains world.sqlite."),
 ]
 MAX_SHOWN_FINDINGS = 20
 
@@ -74,10 +74,7 @@ async def repair(
     genesis: Annotated[
         Path | None,
         typer.Option(
-            "--genesis-file",
-            "--genesis",
-            metavar="FILE",
-            help="The genesis file, if the data directory has lost its copy.",
+            "--genesis-file", metavar="FILE", help="The genesis file, if the data directory has lost its copy."
         ),
     ] = None,
     votes_lost: Annotated[
@@ -130,12 +127,6 @@ def gc(
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show how much would be deleted, without deleting anything.")
-    ] = False,
-    quarantine: Annotated[  # noqa: ARG001
-        bool,
-        typer.Option(
-            "--quarantine", hidden=True, help="Has no effect. Accepted for compatibility with earlier releases."
-        ),
     ] = False,
 ) -> Answer:
     """Free disk space by deleting the blobs that no block, retained snapshot or pin needs.
@@ -273,7 +264,7 @@ def _print_check_report(report: CheckReport, data: Path) -> None:
     if report.is_intact:
         console.print("[green]intact[/]: no data is damaged or missing")
     elif report.needs_repair:
-        console.print(f"to repair it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
+        console.print(f"to repair it: {format_command('store', 'repair', NODE_DATA, data)}", markup=False)
 
 
 def _format_amount(amount: Amount) -> str:

@@ -1,7 +1,7 @@
 """Tendermint consensus as a state machine without I/O, with commit certificates and equivocation evidence.
 
 Start with ``engine`` (the interface), ``events`` (its inputs and outputs) and ``height`` (the voting rules). The
-protocol is specified in docs/reference/consensus-protocol.md.
+protocol is specified in docs/develop/consensus-protocol.md.
 
 Terms used in this package:
 

@@ -13,7 +13,6 @@ from typing import Annotated
 
 from agentworld_core.codec import U64, Hash, array_head, encode, items_up_to, message
 from agentworld_core.dataclass import dataclass
-from agentworld_core.hashing import content_id
 from agentworld_core.messages import Proposal, ProposalBody, WorldBlock
 
 MAX_FULL_PROPOSAL_BYTES = 128 * 1024
@@ -27,9 +26,8 @@ MAX_OFFER_BYTES = 128 * 1024
 
 A block that refers to thousands of event segments can exceed it. The full proposal is then sent instead.
 """
-# Nodes of earlier releases fetch a batch in parts of this size.
-PART_BYTES = 64 * 1024
-MAX_PARTS = 16
+MAX_OFFERED_BATCH_BYTES = 1024 * 1024
+"""The size limit of the batch of a compact proposal."""
 # The start of an encoded ProposalBody: the header of an array of four items, and the schema number.
 _PROPOSAL_BODY_PREFIX = array_head(4) + bytes([ProposalBody.SCHEMA_NUMBER])  # type: ignore[attr-defined]
 
@@ -43,17 +41,16 @@ class ProposalOffer:
 
     proposal: Proposal
     block: WorldBlock
-    batch_bytes: U64  #: length of the encoded batch, for nodes of earlier releases
-    parts: Annotated[tuple[Hash, ...], items_up_to(MAX_PARTS)]  #: content ids of its 64 KiB parts, for such nodes
+    batch_bytes: U64  #: length of the encoded batch
+    parts: Annotated[tuple[Hash, ...], items_up_to(16)] = ()  #: unused: sent empty, and ignored when received
 
 
 @dataclass(frozen=True)
 class ServedBatch:
-    """An encoded batch of actions that this node serves to peers, with the content ids of its 64 KiB parts."""
+    """An encoded batch of actions that this node serves to peers."""
 
     block: WorldBlock
     data: bytes
-    parts: tuple[str, ...]
 
 
 @dataclass(frozen=True)
@@ -95,8 +92,7 @@ class OfferedBatches:
 
     def serve(self, block: WorldBlock, encoded: bytes) -> ServedBatch:
         """Start serving a block's encoded batch to peers. This may evict an older batch of the same proposer."""
-        parts = (encoded[start : start + PART_BYTES] for start in range(0, len(encoded), PART_BYTES))
-        batch = self.served[block.action_root] = ServedBatch(block, encoded, tuple(map(content_id, parts)))
+        batch = self.served[block.action_root] = ServedBatch(block, encoded)
         # The limit is per proposer, so a proposer that sends many batches evicts only its own.
         proposer_roots = [root for root, served in self.served.items() if served.block.proposer_id == block.proposer_id]
         for root in proposer_roots[:-SERVED_PER_PROPOSER]:

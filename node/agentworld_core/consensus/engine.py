@@ -520,7 +520,7 @@ class ConsensusEngine:
         if inputs.interval_elapsed:
             wanted[f"stall:{round_key}"] = 2 * (propose_ms + vote_ms)
         if inputs.is_standby:
-            # Wait long enough for every member to rebroadcast, because older releases reveal lost votes only that way.
+            # Wait long enough for every member to rebroadcast, because lost messages alone may delay a decision.
             wanted[f"standby:{inputs.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
         rebroadcast_ms = timeouts.rebroadcast(inputs.rebroadcast_count) + quorum_ms
         wanted[f"rebroadcast:{round_key}:{inputs.rebroadcast_count}"] = rebroadcast_ms

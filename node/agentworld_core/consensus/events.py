@@ -253,16 +253,11 @@ class TimerFired:
 
 @dataclass(frozen=True, kw_only=True)
 class VoteReportReceived:
-    """Event: a peer has reported the votes of this validator that it holds, and ``verify_report`` has passed.
-
-    ``is_supported`` is False if the peer runs a release without vote reports. The caller then passes an empty report
-    with the greatest height that it knows of.
-    """
+    """Event: a peer has reported the votes of this validator that it holds, and ``verify_report`` has passed."""
 
     peer_id: str
     report: VoteReport
     revoked_key_ids: frozenset[str] = frozenset()
-    is_supported: bool = True
 
 
 @dataclass(frozen=True)

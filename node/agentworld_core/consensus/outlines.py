@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated
 
 from agentworld_core.codec import U64, Hash, Id, bytes_up_to, encode, items_up_to, message
-from agentworld_core.consensus.compact_proposals import MAX_PARTS, PART_BYTES
+from agentworld_core.consensus.compact_proposals import MAX_OFFERED_BATCH_BYTES
 from agentworld_core.errors import HashMismatch, InvalidField, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, ActionBatch, ActionEnvelope
@@ -73,7 +73,7 @@ def rebuild_batch(outline: BatchOutline, known: Sequence[ActionEnvelope | None],
     """
     received = iter(outline.batch.actions)
     actions = tuple(filter(None, [action or next(received, None) for action in known]))
-    if (size := sum([len(action.payload_cbor) for action in actions])) > MAX_PARTS * PART_BYTES:
+    if (size := sum([len(action.payload_cbor) for action in actions])) > MAX_OFFERED_BATCH_BYTES:
         raise TooLarge("name more data than the batch of a compact proposal holds", field="action_ids", value=size)
     batch = dataclasses.replace(outline.batch, actions=actions)
     if content_id(encode(batch)) != action_root:

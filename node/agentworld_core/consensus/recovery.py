@@ -8,7 +8,7 @@ start, and signs nothing until it has enough reports:
 - If the record is missing or outdated, it needs the reports of all members, because a single member may hold a vote
   that it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
 
-"Vote recovery" in docs/reference/consensus-protocol.md states the guarantee and its assumptions.
+"Vote recovery" in docs/develop/consensus-protocol.md states the guarantee and its assumptions.
 
 The wait for an unreachable member has no timeout, because that member may hold the only copy of a lost vote. Always
 abstaining for one height is no alternative: it would stop every world that needs this validator for its quorum.
@@ -175,23 +175,11 @@ class VoteRecovery:
         return overlaps and _is_quorum_with(behind, others, directory)
 
     def _last_doubtful_height(self) -> int:
-        """Return the greatest height at which this validator may have signed a message that its disk has lost, or 0.
-
-        This covers the lost messages that peers have reported. A peer with an older release cannot report votes, so
-        every height up to the one after that peer's counts too.
-        """
-        heights = [slot[0] for slot in self._forgotten]
-        heights += [answer.report.height + 1 for answer in self._unsupported_answers()]
-        return max(heights, default=0)
-
-    def _unsupported_answers(self) -> list[VoteReportReceived]:
-        # At height 1, a world with nodes of an older release would otherwise wait before its first block.
-        return [answer for answer in self._reports.values() if not answer.is_supported and answer.report.height > 1]
+        """Return the greatest height of a message that peers have reported and the disk has lost, or 0."""
+        return max((slot[0] for slot in self._forgotten), default=0)
 
     def _is_in_every_quorum(self, directory: Directory) -> bool:
         """Return whether the other validators can never form a quorum alone, which makes abstaining pointless."""
-        if self._unsupported_answers():
-            return False  # an older node reveals this validator's votes only when it rebroadcasts them
         own = find_member(directory, self._own_id)
         return own is not None and total_weight(directory) - own.weight < quorum_weight(directory)
 

@@ -3,7 +3,7 @@
 That work is an action or a *beat*, the world's periodic timer event. A notice is not part of the ledger and changes no
 result. It lets the other validators stop waiting for a block that will not come.
 
-Only proposers before 0.5.0 name actions in ``Omissions``. Later ones need a quorum to drop one (see ``set_aside``).
+``Omissions`` reports only the beat. It takes a quorum to drop an action (see ``set_aside``).
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Omission:
 
 @message(80, "omissions")
 class Omissions:
-    """A proposer's notice of the actions and timer events that it could not execute and has left out of one block.
+    """A proposer's notice that it could not execute the periodic timer event (beat) and has left it out of one block.
 
-    The notice takes effect only if that proposer's block is committed.
+    The notice takes effect only if that proposer's block is committed. It is refused if it names an action.
     """
 
     height: U64  #: the height of that block

@@ -1,8 +1,7 @@
 """The parties of a shared world: which party owns each member, and the limits on a party's power.
 
 A party is an independent control plane with one governance key. Its validators are named ``<party>-<number>``. Each has
-two labels among its roles in the membership directory: the id of the governance key, and the validator's address. We
-use labels instead of new fields so that nodes and clients of every release can decode the directory.
+two labels among its roles in the membership directory: the id of the governance key, and the validator's address.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 To a validator, all actions of a gateway come from one peer. The gateway therefore announces a client number and a
 sender number for each signing key, just before the key's actions. Client numbers come from a counter, so they reveal no
-address. Announcements have a topic of their own, which older nodes do not subscribe to.
+address. Announcements have a topic of their own.
 
 An announcement only divides the mempool share of the peer that sent it, so a false one cannot harm the clients of other
 nodes. If one is lost, the keys of a gossip message count as one sender of that peer's client 0. An announcement without
@@ -34,7 +34,7 @@ ANNOUNCE_INTERVAL_MS = 30_000
 Origin = tuple[int, int]
 UNKNOWN: Origin = (0, 0)
 AGENT_FLAG = 1 << 63
-"""The bit of a client number that marks an agent with a player token. Older nodes see an ordinary number."""
+"""The bit of a client number that marks an agent with a player token."""
 
 
 @message(46, "action_origins")
@@ -50,7 +50,7 @@ class ActionOrigins:
 
 
 BACKLOG_NOTICE = ActionOrigins((), (), ())
-"""Tells peers that more actions wait for a full link, so a missing nonce may be among them. Older nodes ignore it."""
+"""Tells peers that more actions wait for a full link, so a missing nonce may be among them."""
 
 
 class OriginAnnouncer:
@@ -116,22 +116,16 @@ class PeerOrigins:
 
     def __init__(self) -> None:
         self._origins: OrderedDict[tuple[str, bytes], Origin] = OrderedDict()
-        self._peer_ids: BoundedDict[str, None] = BoundedDict(max_size=MAX_ENTRIES)
 
     def record(self, peer_id: str, origins: ActionOrigins) -> None:
         """Store the origins that a peer has announced. Raises MalformedEncoding if the lists differ in length."""
         if not len(origins.keys) == len(origins.clients) == len(origins.senders):
             raise MalformedEncoding("keys, clients and senders must have the same length", field="action_origins")
-        self._peer_ids[peer_id] = None
         for key, client, sender in zip(origins.keys, origins.clients, origins.senders, strict=True):
             self._origins[peer_id, key] = (client, sender)
             self._origins.move_to_end((peer_id, key))
         while len(self._origins) > MAX_ENTRIES:
             self._origins.popitem(last=False)
-
-    def has_announced(self, peer_id: str) -> bool:
-        """Return whether a peer announces origins at all, which older nodes do not."""
-        return peer_id in self._peer_ids
 
     def get(self, peer_id: str, public_key: bytes) -> Origin:
         """Return the (client, sender) numbers that a peer has announced for a key, or UNKNOWN."""

@@ -42,7 +42,7 @@ REST_FACTOR = 4
 MIN_BLOCK_REST_MS = 200
 """With a shorter rest between blocks, the action of a light agent would often wait for the default block interval."""
 MAX_REST_MS = 1000
-"""Well below the propose timeout, because a validator that has restarted or runs an older release knows of no rest."""
+"""Well below the propose timeout, because a validator that has restarted knows of no rest."""
 CROWD = 8
 """With more heavy agents, the rest shrinks in proportion. One visitor must not slow down a whole busy simulation."""
 MAX_AGENTS = 4096

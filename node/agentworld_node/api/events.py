@@ -102,8 +102,7 @@ async def serve_events(
             await _stream_blocks(stream, node, subscribers, start, to, event_filter)
         except AgentWorldError as error:
             log.warning("closing an event stream: %s", error)
-            # We omit the optional space after "data:". Clients of the first release then ignore this event and
-            # reconnect.
+            # Clients tell a problem from a block by the missing space after "data:".
             text = json.dumps({"error": error.as_dict()}, separators=(",", ":"))
             await stream.write(f"event: problem\ndata:{text}\n\n".encode())
         await stream.end()

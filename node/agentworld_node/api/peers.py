@@ -87,10 +87,8 @@ def _identity_fields(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str
 
 def _link_fields(link: Link | None, slow: SlowLink | None) -> dict[str, Any]:
     """Return the state of the connection to a peer as JSON fields, which are None if they are unknown."""
-    round_trip_ms = None if link is None else link.round_trip_ms
     return {
-        "round_trip_ms": round_trip_ms,
-        "latency_ms": round_trip_ms,  # the released name
+        "round_trip_ms": None if link is None else link.round_trip_ms,
         "undelivered_bytes": None if link is None else link.undelivered_bytes,
         "link_problem": slow.describe() if link and slow and slow.delays_messages else None,
     }

@@ -2,7 +2,7 @@
 
 A stalled node still answers reads, because all nodes are stalled when the world has lost its quorum. Its responses get
 a header. Event streams and long polls may have started before the stall, so they are interrupted every few seconds: a
-stream sends a comment, and a poll ends early. Clients of earlier releases ignore the header and the comment.
+stream sends a comment, and a poll ends early.
 """
 
 from __future__ import annotations

@@ -174,15 +174,6 @@ class BucketOwnership:
         return self.standing is None and bool(view.error) and time.monotonic() >= view.created_at + LOST_SECONDS
 
     @property
-    def expects_answer(self) -> bool:
-        """Whether the bucket works, and a recorded owner may not have polled it since this instance's claim."""
-        view = self._view
-        if view.standing is not Standing.CANDIDATE or view.error or view.has_lost_backup:
-            return self.delays_votes
-        has_owner = bool(view.owners.select(OWNER, view.instance.party))
-        return has_owner and view.waited_seconds < POLL_SECONDS + CANDIDATE_POLL_SECONDS
-
-    @property
     def inherited_height(self) -> int:
         """The height up to which a restored node takes the bucket's blocks before it votes, or 0."""
         return self._view.inherited_height or 0
@@ -402,7 +393,7 @@ class BucketOwnership:
             view.has_signaled, view.waited_seconds = True, 0.0
         elif elapsed < PERMIT_SECONDS:
             view.waited_seconds += elapsed
-        # An earlier release uploads without objecting.
+        # An original without an instance id uploads without objecting.
         if view.waited_seconds >= TAKEOVER_SECONDS and await self._compare_blocks(store, view):
             await self._write(store, view, OWNER, claim_id, height=view.bucket_height)
             log.info("taking over the backup after block %d, because no owner has objected", view.bucket_height)

@@ -95,8 +95,9 @@ class SegmentIndex(BucketIndex):
             if head is not None and head.height > self.tip:
                 break
         else:
+            # The confirmations may not continue this node's tip, after a change of layout or the loss of all objects.
             is_sole_writer = self.tip == self._last_written > 0 and not self.has_rival
-            head = None if is_sole_writer else await reader.marker()  # a node of release 0.4.0 may have written
+            head = None if is_sole_writer else await reader.marker()
         if head is not None and head.height > self.tip:
             self._has_marker, self._rival_ends = True, []  # the marker is written before the first confirmation
             await self._adopt(head.height, head)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from functools import partial
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.blob_protocol import MAX_BLOB_RESPONSE_BYTES, Contents, GetContents, check_contents
@@ -22,7 +21,7 @@ from agentworld_core.consensus.compact_proposals import (
     MAX_FULL_FRUGAL_BYTES,
     MAX_FULL_PROPOSAL_BYTES,
     MAX_OFFER_BYTES,
-    MAX_PARTS,
+    MAX_OFFERED_BATCH_BYTES,
     BatchFetch,
     OfferedBatches,
     ProposalOffer,
@@ -31,10 +30,9 @@ from agentworld_core.consensus.compact_proposals import (
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
 from agentworld_core.messages import ActionEnvelope, ProposalBody
-from agentworld_node.consensus.legacy_parts import LegacyPartExchange
 from agentworld_node.consensus.outlines import MAX_KNOWN_BATCHES, OutlineExchange
 from agentworld_node.metrics import Metrics
-from agentworld_node.sync.blobs import BlobExchange
+from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
 from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
@@ -65,9 +63,6 @@ class OfferExchange:
         self.rebuilt: BoundedDict[bytes, ProposalBody] = BoundedDict(max_size=MAX_KNOWN_BATCHES)
         """The latest proposals that were rebuilt from pending actions, by their encoding. They need no decoding."""
         self._spawner = Spawner()
-        self._legacy = LegacyPartExchange(
-            self.content.world_id, self.content.requester.network, self._batches, self.metrics
-        )
         self.outlines = OutlineExchange(
             world_id=self.content.world_id,
             requester=self.content.requester,
@@ -78,7 +73,6 @@ class OfferExchange:
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start to serve batches to peers. Fetches run as tasks in ``tasks``."""
         self._spawner.open(tasks)
-        self._legacy.start()
         self.outlines.start()
         self.content.read_proposal_batch = self._read_batch
 
@@ -97,9 +91,9 @@ class OfferExchange:
         if size <= MAX_FULL_PROPOSAL_BYTES and (not is_frugal or size <= MAX_FULL_FRUGAL_BYTES):
             return None
         batch = self._batches.served.get(body.block.action_root) or self._batches.serve(body.block, encode(body.batch))
-        if len(batch.parts) > MAX_PARTS:
+        if len(batch.data) > MAX_OFFERED_BATCH_BYTES:
             return None
-        offer = encode(ProposalOffer(body.proposal, body.block, len(batch.data), batch.parts))
+        offer = encode(ProposalOffer(body.proposal, body.block, len(batch.data)))
         return offer if len(offer) <= MAX_OFFER_BYTES else None
 
     def receive_offer(self, peer_id: str, offer: ProposalOffer) -> None:
@@ -125,7 +119,7 @@ class OfferExchange:
         members = filter(self.is_member, asker.network.connected())
         fetch = self._batches.add_offer(peer_id, offer, members=members)
         if fetch is not None:
-            self._spawner.spawn(self._fetch(fetch, len(offer.parts)), name="fetch-batch")
+            self._spawner.spawn(self._fetch(fetch), name="fetch-batch")
 
     def note_decided(self, height: int) -> None:
         """Cancel the downloads of proposed action batches up to ``height``, at which a block has been decided."""
@@ -133,18 +127,17 @@ class OfferExchange:
         self.outlines.note_decided(height)
         self.rebuilt.clear()
 
-    async def _fetch(self, fetch: BatchFetch, part_count: int) -> None:
+    async def _fetch(self, fetch: BatchFetch) -> None:
         root = fetch.block.action_root
-        count_parts = partial(self.metrics.count, "agentworld_parts_total", part_count)
         try:
             rebuilt = await self._rebuild(fetch)
-            supplier_id, batch = rebuilt or await self._download(fetch, partial(count_parts, outcome="wrong"))
+            supplier_id, batch = rebuilt or await self._download(fetch)
         except AgentWorldError as error:
             log.debug("failed to fetch batch %s from any peer: %s", root, error)
-            count_parts(outcome="refused")
+            self._count("refused")
             self._batches.finish_fetch(fetch, None)
             return
-        count_parts(outcome="fetched")
+        self._count("fetched")
         for proposal in self._batches.finish_fetch(fetch, batch):
             self.deliver(supplier_id, proposal)
 
@@ -157,7 +150,7 @@ class OfferExchange:
             self.rebuilt[encode_full_proposal(offer, encode(batch))] = ProposalBody(offer.proposal, offer.block, batch)
         return supplier_id, encode(batch)
 
-    async def _download(self, fetch: BatchFetch, count_wrong: Callable[[], None]) -> tuple[str, bytes]:
+    async def _download(self, fetch: BatchFetch) -> tuple[str, bytes]:
         """Download a whole batch from the members that respond best, and return its supplier's id and the batch."""
         root = fetch.block.action_root
         request = GetContents(self.content.world_id, (root,), None)
@@ -170,17 +163,17 @@ class OfferExchange:
                 return peer_id, check_contents(request, contents)[root]
             except AgentWorldError as error:
                 if not isinstance(error, NotFound):
-                    count_wrong()
+                    self._count("wrong")
                 raise
 
         return await self.content.requester.request(
-            BATCH_SUBJECT,
+            GET_CONTENT,
             encode(request),
             parse_response,
             peers=fetch.members,
             preferred=fetch.offers,
             not_found=fetch.lacking,
-            send=partial(self._legacy.request, fetch.offers),
+            subject=BATCH_SUBJECT,
         )
 
     def _read_batch(self, content_id: str) -> bytes | None:
@@ -188,5 +181,8 @@ class OfferExchange:
         batch = self._batches.served.get(content_id)
         if batch is None:
             return None
-        self.metrics.count("agentworld_parts_total", len(batch.parts), outcome="served")
+        self._count("served")
         return batch.data
+
+    def _count(self, outcome: str) -> None:
+        self.metrics.count("agentworld_proposal_batches_total", outcome=outcome)

@@ -58,6 +58,7 @@ class DisputeExchange:
     metrics: Metrics
     executor: Executor
     omissions: OmissionExchange
+    drop_action: Callable[[str, SetAside], None]
     veto_file: VetoFile
     work_changed: Callable[[], None]
 
@@ -171,7 +172,7 @@ class DisputeExchange:
 
     def _drop(self, action_id: str, error: SetAside) -> None:
         self._set_aside.vetoes.add(action_id, firm_until_ms=monotonic_ms() + NOTICE_VALID_MS)
-        self.omissions.drop_action(action_id, error)
+        self.drop_action(action_id, error)
 
     def _count_notice(self, author_id: str, notice: DisputeNotice) -> None:
         """Count a validator's notice, and set aside or postpone the work for which it completes a quorum."""

@@ -1,32 +1,24 @@
 """Gossip omission notices, in which a proposer reports the beat that it left out of its block.
 
 A proposer postpones the beat (the periodic timer event) if executing it crashes or times out. On a notice, all nodes
-postpone the beat too. A proposer before 0.5.0 also names the actions that it has set aside. All nodes then drop those
-from their mempools, and report the reason to the senders.
+postpone the beat too. A notice that names an action is refused, because only a quorum drops one (see ``disputes``).
 
 A notice takes effect only when its author's block is committed at the height that it names, and only once per height. A
-validator that cannot get a block committed therefore cannot remove actions from the mempools of other nodes.
+validator that cannot get a block committed therefore cannot postpone the beat on other nodes.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, Unauthorized
+from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.ids import topic
-from agentworld_core.ledger.omissions import (
-    Omission,
-    Omissions,
-    SetAside,
-    cause_of,
-    describe_omission,
-    remedy_for,
-)
+from agentworld_core.ledger.omissions import Omission, Omissions, cause_of, describe_omission, remedy_for
 from agentworld_core.messages import Directory, WorldBlock
 from agentworld_node.consensus.beat_timer import BeatTimer
 from agentworld_node.ledger.ledger import Ledger
@@ -38,7 +30,7 @@ log = logging.getLogger(__name__)
 
 NOTICE_LIMIT = 16 * 1024
 HEIGHT_TOLERANCE = 16
-"""A notice of actions that a block left out is accepted only within this many blocks of the ledger's height.
+"""A notice is accepted only within this many blocks of the ledger's height.
 
 A tolerance is needed because the notice and its block travel separately.
 """
@@ -56,17 +48,13 @@ def identify_author(directory: Directory, peer_id: str) -> str:
 
 @dataclass(kw_only=True, eq=False)
 class OmissionExchange:
-    """Gossips and applies omission notices, which list the actions and timer event that a proposer failed to execute.
-
-    Once the proposer's block is committed, each node drops those actions and postpones the timer event (beat).
-    """
+    """Gossips and applies omission notices, and holds the reasons for left-out work that the node's status reports."""
 
     node_id: str
     ledger: Ledger
     network: Network
     metrics: Metrics
     beat: BeatTimer
-    drop_action: Callable[[str, AgentWorldError], None]
     _pending: dict[tuple[int, str], Omissions] = dataclasses.field(default_factory=dict)
     _applied_height: int = 0
     _last_action_problem: tuple[int, str] | None = None
@@ -97,7 +85,7 @@ class OmissionExchange:
         self.beat.postpone()
 
     def start(self) -> None:
-        """Subscribe to the notices in which other proposers list the actions and timer events that they left out."""
+        """Subscribe to the notices in which other proposers report a timer event that they left out."""
         self.network.subscribe(self._topic, self._receive)
 
     async def announce(self, height: int, omissions: Sequence[Omission]) -> None:
@@ -106,7 +94,7 @@ class OmissionExchange:
         await publish(self.network, self._topic, encode(notice))
 
     def apply_committed(self) -> None:
-        """Drop the actions and postpone the timer event that proposers have reported as left out of their blocks.
+        """Postpone the timer event if proposers have reported it as left out of their blocks.
 
         A report (omission notice) is held until its height is committed. It is applied only if its author proposed the
         committed block.
@@ -127,6 +115,7 @@ class OmissionExchange:
         try:
             author_id = identify_author(self.ledger.directory_at(self.ledger.height + 1), peer_id)
             notice = decode(Omissions, payload, limit=NOTICE_LIMIT)
+            _check_names_no_action(notice)
         except AgentWorldError as error:
             self.metrics.count("agentworld_messages_refused_total", topic="omissions", code=error.code)
             return False
@@ -136,18 +125,11 @@ class OmissionExchange:
         return True
 
     def _apply(self, omission: Omission, block: WorldBlock) -> None:
-        """Drop an action, or postpone the timer event (beat), that the proposer of ``block`` failed to execute.
-
-        The reason is recorded for the node's status and alerts.
-        """
+        """Postpone the timer event (beat) that the proposer of ``block`` failed to execute."""
         proposer_id = block.proposer_id
         problem = f"{describe_omission(omission, proposer_id)}; {remedy_for(omission, proposer_id)}"
-        if omission.action_id is None:
-            if block.timestamp_ms == self.ledger.chain.time_ms:  # otherwise the notice is late, and the beat has run
-                self.postpone_beat(problem)
-        else:
-            self.note_action_problem(problem.replace("the action", f"action {omission.action_id}", 1))
-            self.drop_action(omission.action_id, SetAside(omission, proposer_id))
+        if block.timestamp_ms == self.ledger.chain.time_ms:  # otherwise the notice is late, and the beat has run
+            self.postpone_beat(problem)
         if proposer_id == self.node_id:
             # Only the proposer increments the metric, so that its sum over all nodes is the number of omissions.
             self.metrics.count(
@@ -155,3 +137,10 @@ class OmissionExchange:
             )
         else:
             log.info("block %d: %s", block.height, problem)
+
+
+def _check_names_no_action(notice: Omissions) -> None:
+    for omission in notice.omissions:
+        if omission.action_id is not None:
+            message = "must be null, because one proposer cannot drop an action"
+            raise InvalidField(message, field="action_id", value=omission.action_id)

@@ -82,7 +82,7 @@ class OutlineExchange:
     async def rebuild(self, fetch: BatchFetch) -> tuple[str, ActionBatch] | None:
         """Return the id of a peer that has helped and the verified batch. Download only the missing actions.
 
-        Return None if that fails, for example because the peers run a release without outlines.
+        Return None if that fails, for example because a pending action is forged.
         """
         root = fetch.block.action_root
         try:

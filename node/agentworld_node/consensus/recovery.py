@@ -25,7 +25,7 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory, Proposal, Vote
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.waiver import has_waiver, remove_waiver
-from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.network.interface import Network
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.peer_requests import decode_request
 from agentworld_node.util.aio import Spawner
@@ -72,8 +72,7 @@ class VoteReportExchange:
         self._restarted = asyncio.Event()
         remove_waiver(self.data_folder)
         if self.ledger.executes:
-            # Register the handler before the network starts. A peer whose request is unknown here would conclude that
-            # this node runs an older release.
+            # Register the handler before the network starts. A peer asks a node that is not a member only once.
             self.network.serve(GET_VOTES, self._serve)
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
@@ -220,16 +219,7 @@ class VoteReportExchange:
         """
         own_id = self.engine.settings.validator_id or ""
         request = encode(GetVotes(self.ledger.genesis.world_id, own_id))
-        try:
-            response = await self.network.request(peer_id, GET_VOTES, request, timeout=REQUEST_TIMEOUT_SECONDS)
-        except ProtocolUnavailable:
-            # The peer runs an older release. Its height is the best estimate of the heights at which it may hold this
-            # validator's votes.
-            if not (self._is_member(peer_id) and self.sync.has_peer_contact and self.sync.behind() is None):
-                raise
-            height = self.sync.network_height + 1
-            report = VoteReport(height=height, has_voted_before=height > 1, votes=(), proposals=())
-            return VoteReportReceived(peer_id=peer_id, report=report, is_supported=False)
+        response = await self.network.request(peer_id, GET_VOTES, request, timeout=REQUEST_TIMEOUT_SECONDS)
         report = decode(VoteReport, response, limit=REPORT_BYTES)
         # Catch up to the peer's height first. Until then, this node may not know the membership directories under which
         # it signed the reported votes.

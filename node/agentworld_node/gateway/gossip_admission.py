@@ -311,8 +311,8 @@ class GossipAdmission:
         """Return the source and the origin under which the mempool schedules a peer's action."""
         action, peer_id = entry.action, entry.peer_id
         client, sender = self._peer_origins.get(peer_id, action.public_key)
-        if not sender and self._peer_origins.has_announced(peer_id):
-            sender = entry.message  # the announcement was lost, and the message may be one request
+        if not sender:
+            sender = entry.message  # the key was not announced, and the message may be one request
         if client & AGENT_FLAG and self.has_players():
             return agent_source(action.actor_id), (0, sender)
         return f"{PEER_SOURCE_PREFIX}{peer_id}", (client, sender)

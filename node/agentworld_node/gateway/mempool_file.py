@@ -223,7 +223,7 @@ def _parse_saved_action(item: Mapping[str, Any]) -> SavedAction:
         raise ValueError(f"waited_ms must be a duration in milliseconds, not {waited_ms!r}")
     if type(accepted_at_ms) is not int or not -(2**63) <= accepted_at_ms < 2**63:
         raise ValueError(f"accepted_at_ms must be a timestamp in milliseconds, not {accepted_at_ms!r}")
-    # Earlier releases neither write nor read these two fields.
+    # The oldest stored files lack these two fields.
     client, sender = item.get("client", 0), item.get("sender", 0)
     if not all(type(number) is int and 0 <= number < 2**64 for number in (client, sender)):
         raise ValueError(f"client and sender must be unsigned integers, not {client!r} and {sender!r}")

@@ -359,7 +359,7 @@ class OwnActions:
 
     def _send(self, peer_id: str, origins: Sequence[bytes], messages: Sequence[bytes]) -> bool:
         for payload in origins:
-            self._network.send(peer_id, self._origins_topic, payload)  # optional, and unknown to older nodes
+            self._network.send(peer_id, self._origins_topic, payload)  # the actions are valid without it
         if not all(self._network.send(peer_id, self._topic, payload) for payload in messages):
             return False
         self._peers[peer_id].window.use(sum(map(len, (*origins, *messages))))

@@ -175,7 +175,7 @@ def _parse_record(text: str, version: str) -> LeaseRecord:
 
 
 def _read_text(path: Path) -> str:
-    """Return the target text of a symbolic link, or the content of a regular file, as older releases wrote it."""
+    """Return the target text of a symbolic link, or the content of a regular file, as the oldest worlds have it."""
     try:
         return os.readlink(path)
     except OSError as error:

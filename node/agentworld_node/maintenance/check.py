@@ -38,21 +38,15 @@ class CheckReport:
     - ``votes_problem`` is set if the vote database is missing or damaged. The node then refuses to start.
     - ``waiting`` counts the pending actions that a clean shutdown has saved for the next start.
     - ``pool_problem`` is set if the file with these actions is unusable. The next start sets it aside and continues.
-
-    For compatibility with earlier releases, ``settled`` equals ``height``, ``unsettled`` is 0, and ``quarantined`` is
-    empty.
     """
 
     height: int = 0
-    settled: int = 0
     snapshots: tuple[int, ...] = ()
     stored: Amount = Amount()
     unreferenced: Amount = Amount()
-    quarantined: Amount = Amount()
     damaged: int = 0
     missing: int = 0
     damaged_unreferenced: int = 0
-    unsettled: int = 0
     findings: tuple[Finding, ...] = ()
     index_problems: tuple[str, ...] = ()
     index_problem_count: int = 0
@@ -121,7 +115,6 @@ def _check_inventory(inventory: Inventory) -> CheckReport:
             findings.append(finding)
     return CheckReport(
         height=inventory.height,
-        settled=inventory.height,
         snapshots=tuple(inventory.snapshots),
         stored=inventory.amount(),
         unreferenced=inventory.amount(unreferenced=True),

@@ -26,18 +26,12 @@ MAX_BATCH_SIZE = 4096
 
 @dataclass(frozen=True, kw_only=True)
 class CollectReport:
-    """The result of a garbage collection: the blobs that were deleted (or would be), and the blobs left.
-
-    ``quarantine_removed`` and ``packs_rewritten`` are always zero. They stay in the JSON output for compatibility with
-    earlier releases.
-    """
+    """The result of a garbage collection: the blobs that were deleted (or would be), and the blobs left."""
 
     removed: Amount
     left: Amount
-    quarantine_removed: Amount = Amount()
     max_bytes: int | None
     dry_run: bool
-    packs_rewritten: int = 0
 
     @property
     def is_over_limit(self) -> bool:

@@ -19,7 +19,7 @@ from agentworld_client.util.clock import monotonic_ms, world_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
-from agentworld_core.ids import topic
+from agentworld_core.ids import protocol, topic
 from agentworld_core.membership.directory import (
     EARLY,
     EXPIRED,
@@ -34,9 +34,9 @@ from agentworld_core.messages import Directory, Revocation, directory_or_revocat
 from agentworld_core.signing import unsigned, unsigned_id
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
-from agentworld_node.sync.genesis_check import FOUNDING
 from agentworld_node.sync.signed_set import RefusedMessages, publish
 
+FOUNDING = protocol("founding")
 GOSSIP = "membership.draft"
 # A draft is forgotten if no copy of it has arrived for this long.
 DRAFT_TTL_MS = 60_000

@@ -31,7 +31,7 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
 )
 from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.messages import BlockBundle, Directory, Revocation, Revocations
+from agentworld_core.messages import BlockBundle, Directory, Revocation
 from agentworld_core.signing import unsigned_id
 from agentworld_node.consensus.executor import WaitingDirectory
 from agentworld_node.consensus.validator import ValidatorRole
@@ -40,14 +40,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.storage.audit_log import AuditLog
-from agentworld_node.sync.signed_set import (
-    MAX_RESPONSE_BYTES,
-    LegacySetProtocol,
-    RefusedMessages,
-    SignedSet,
-    SignedSetExchange,
-    publish,
-)
+from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSetExchange, publish
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
@@ -71,11 +64,6 @@ class SharedRevocations(SignedSet[Revocation]):
 
     gossip = "membership.revoke"
     request = "compare_revocations"
-    legacy_protocol = LegacySetProtocol[Revocation](
-        "get_revocations",
-        lambda world_id, items: encode(Revocations(world_id, items)),
-        lambda answer: decode(Revocations, answer, limit=MAX_RESPONSE_BYTES).statements,
-    )
 
     ledger: Ledger
     keyring: NodeKeyring

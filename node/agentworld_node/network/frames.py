@@ -35,7 +35,7 @@ class FrameError(Exception):
 
 
 class Kind(enum.IntEnum):
-    """The type of a frame, as encoded in its header. docs/reference/wire-format.md describes each body."""
+    """The type of a frame, as encoded in its header. docs/develop/peer-protocol.md describes each body."""
 
     REQUEST = 1
     VALUE = 2

@@ -1,4 +1,4 @@
-"""The handshake in which both ends of a TLS stream prove their identities. See also docs/reference/wire-format.md.
+"""The handshake in which both ends of a TLS stream prove their identities. See also docs/develop/peer-protocol.md.
 
 TLS 1.3 provides an encrypted channel to the holder of a self-signed certificate, which each node generates at startup.
 The certificate says nothing about identity, so the nodes bind their Ed25519 keys to it inside the channel:
@@ -25,12 +25,7 @@ from agentworld_client.util.certificates import load_key_pair
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
 
-ALPN = "agentworld/1"
-ALPN_WITH_ADMISSION = "agentworld/2"
-"""Adds the frames PROOFS and REFUSED, on which a node that supports only ``ALPN`` would close the stream."""
-ALPN_WITH_INSTANCES = "agentworld/3"
-"""Adds the frames CLAIM, OBJECTION and ALL_CLEAR."""
-PROTOCOLS = (ALPN_WITH_INSTANCES, ALPN_WITH_ADMISSION, ALPN)
+ALPN = "agentworld/3"
 TLS_FIRST_BYTE = b"\x16"
 """The first byte of every TLS connection. A libp2p connection starts with a different one."""
 _LISTENER_DOMAIN = b"agentworld-tls-answers:"
@@ -151,5 +146,5 @@ def create_server_context() -> tuple[ssl.SSLContext, bytes]:
 def _base_context(side: int) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.set_alpn_protocols(PROTOCOLS)
+    context.set_alpn_protocols([ALPN])
     return context

@@ -63,8 +63,6 @@ class InstanceGuard:
     on_absence: Callable[[], None] = lambda: None
     has_original_objected: Callable[[], bool] = bool
     """Returns whether the original has shown in the bucket that it is alive."""
-    may_original_object: Callable[[], bool] = bool
-    """Returns whether the original has not had the time yet to find this instance's claim in the bucket."""
 
     def __post_init__(self) -> None:
         self._path = self.data_folder / INSTANCE_FILE
@@ -72,7 +70,6 @@ class InstanceGuard:
         self._stored = self._read()
         self._shunned = self._stored[1]
         self._write_problem = ""
-        self._has_older_peer = False
         self._search = Search(monotonic_ms())
         self.claim = self._initial_claim()
         self.network.guard = self
@@ -115,8 +112,6 @@ class InstanceGuard:
     async def vet(self, stream: TlsStream) -> bytes | None:
         """Wait until a stream may be used, and return None. To refuse it, return a sign of life or empty bytes."""
         look_until_ms: int | None = monotonic_ms() + instances.LOOK_MS
-        if not stream.has_claimed:
-            self._record_older_peer(self._claimant(stream))
         while not stream.is_closed:
             stream.send_claim()
             peer = self._claimant(stream)
@@ -162,10 +157,6 @@ class InstanceGuard:
         """Record that a peer has found no other instance of this party."""
         self._record(self._claimant(stream), Finding.NOTHING)
 
-    def note_libp2p_peer(self, peer_id: str) -> None:
-        """Record that a peer supports only libp2p, and thus cannot look for an original."""
-        self._record_older_peer(self._describe(peer_id, Claim(), is_dialed=True))
-
     def note_objection(self, stream: TlsStream, sign: bytes) -> None:
         """Handle a peer's refusal of this node's instance."""
         peer, own = self._claimant(stream), self.claim
@@ -206,12 +197,11 @@ class InstanceGuard:
     # Peers
 
     def _claimant(self, stream: TlsStream) -> Claimant:
-        return self._describe(stream.peer_id, stream.claim, is_dialed=stream.is_outbound)
-
-    def _describe(self, peer_id: str, claim: Claim, *, is_dialed: bool) -> Claimant:
+        peer_id, claim = stream.peer_id, stream.claim
         member = next((member for member in self.directory().members if member.peer_id == peer_id), None)
         party = claim.party if member is None else party_of(member) or claim.party
-        return Claimant(peer_id=peer_id, claim=claim, party=party, is_member=member is not None, is_dialed=is_dialed)
+        is_member = member is not None
+        return Claimant(peer_id=peer_id, claim=claim, party=party, is_member=is_member, is_dialed=stream.is_outbound)
 
     def _is_foreign(self, peer: Claimant) -> bool:
         return peer.peer_id == self.network.peer_id or instances.is_foreign(self.claim, peer, shunned=self._shunned)
@@ -256,11 +246,6 @@ class InstanceGuard:
         if (peer.is_member or peer.is_dialed) and peer.party != self.claim.party:
             self._search.record(peer, finding, now_ms=monotonic_ms())
 
-    def _record_older_peer(self, peer: Claimant) -> None:
-        """Count a peer of an earlier release, which cannot look for an original, as having found none."""
-        self._has_older_peer |= peer.is_member or peer.is_dialed
-        self._record(peer, Finding.NOTHING)
-
     def _may_be_copy(self) -> bool:
         return bool(self.claim.party) and self.claim.is_restored and self.claim.stage is not Stage.APART
 
@@ -268,8 +253,6 @@ class InstanceGuard:
         # A gateway waits for its validators. It may have lost its disk, and with it the record that it is a copy.
         stage, directory = self.claim.stage, self.directory()
         if stage is not Stage.REPLACED and not (stage is Stage.SEARCHING and self.is_validator):
-            return False
-        if self._has_older_peer and self.may_original_object():
             return False
         own = [member.member_id for member in directory.members if party_of(member) == self.claim.party]
         others = [member.peer_id for member in directory.members if member.member_id not in own]

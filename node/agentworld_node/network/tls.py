@@ -374,11 +374,10 @@ class TlsNetwork:
         if self.guard is None:  # an observer has none until it has fetched the genesis
             return not query.claim.id
         if not query.host:  # the address does not speak TLS
-            self.guard.note_libp2p_peer(peer_id)
             return not self.claim.is_isolated
         stream = self.streams.get(query.peer_id)
         is_accepted = not query.claim.id or (stream is not None and stream.claim == query.claim)
-        return query.is_answered and is_accepted and not self.claim.is_isolated and self.guard.accepts(query)
+        return query.has_claimed and is_accepted and not self.claim.is_isolated and self.guard.accepts(query)
 
     def admits_libp2p(self, peer_id: str) -> bool:
         return self.admits(peer_id) and not self.claim.is_isolated
@@ -477,7 +476,7 @@ class TlsNetwork:
             except ImportError as error:
                 self._libp2p_missing = True
                 reason = libp2p_notice() or f"libp2p cannot be imported: {error}"
-                logger.warning("older nodes and other libp2p clients cannot reach this node: %s", reason)
+                logger.warning("libp2p clients cannot reach this node: %s", reason)
                 return
             self.libp2p = Libp2pAdapter(self, self.discovery.validators)
             try:

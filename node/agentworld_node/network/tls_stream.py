@@ -17,13 +17,7 @@ from agentworld_node.network.dialer import (
 )
 from agentworld_node.network.frames import FrameError, Kind, Message, parse_request
 from agentworld_node.network.gate import Gate, parse_proofs
-from agentworld_node.network.handshake import (
-    ALPN,
-    ALPN_WITH_INSTANCES,
-    PROTOCOLS,
-    Handshake,
-    HandshakeError,
-)
+from agentworld_node.network.handshake import ALPN, Handshake, HandshakeError
 from agentworld_node.network.host import Host
 from agentworld_node.network.interface import (
     Peer,
@@ -40,6 +34,7 @@ logger = logging.getLogger(__name__)
 _MAX_NAME_LIST_BYTES = 16 * 1024
 # A stream stays open for this long after an objection, because closing it could discard the objections of both sides.
 _LINGER_SECONDS = 1.0
+_OPENING_KINDS = (Kind.PROOFS, Kind.CLAIM, Kind.OBJECTION, Kind.ALL_CLEAR, Kind.TOPICS)
 _SETUP_KINDS = frozenset((Kind.REFUSED, Kind.OBJECTION, Kind.ALL_CLEAR))
 
 
@@ -55,7 +50,6 @@ class StreamGuard(Protocol):
     def note_closed(self, stream: TlsStream) -> None: ...
     def note_all_clear(self, stream: TlsStream) -> None: ...
     def note_objection(self, stream: TlsStream, sign: bytes) -> None: ...
-    def note_libp2p_peer(self, peer_id: str) -> None: ...
 
 
 class StreamHost(Host, Protocol):
@@ -71,16 +65,14 @@ class StreamHost(Host, Protocol):
 
 
 class TlsStream(Stream):
-    """A Stream over TLS. It is usable once the peer is authenticated and admitted, and has listed its topics.
+    """A Stream over TLS. It is usable once the peer is authenticated and admitted, and has sent claim and topics.
 
     For an outbound stream, ``expected_peer_id`` is the id that was dialed, or empty to accept any peer. For an inbound
     stream it is None.
     """
 
     def __init__(self, network: StreamHost, *, expected_peer_id: str | None = None):
-        super().__init__(
-            "", accepted_kinds=(Kind.TOPICS,), server=network.server, limits=network.limits, counters=network.counts
-        )
+        super().__init__("", accepted_kinds=(), server=network.server, limits=network.limits, counters=network.counts)
         self.is_outbound = expected_peer_id is not None
         self.host = ""
         self.created_at = time.monotonic()
@@ -97,12 +89,11 @@ class TlsStream(Stream):
         """The peer's statement about its instance."""
         self.nonce, self.peer_nonce = secrets.token_bytes(NONCE_BYTES), b""
         self._sent_claim: Claim | None = None
-        self._supports_claims = self._has_topics = self._is_vetted = False
+        self._has_topics = self._is_vetted = False
         self._vetting: asyncio.Task[None] | None = None
         self._network = network
         self._expected_peer_id = expected_peer_id
         self._setup_bytes = 0
-        self._supports_admission = False
         self._awaits_proofs = False
         self._handshake: Handshake
         self._socket: PacedSocket | None = None
@@ -112,14 +103,10 @@ class TlsStream(Stream):
         super().connection_made(transport)
         ssl_object, address = transport.get_extra_info("ssl_object"), transport.get_extra_info("peername")
         protocol = None if self._transport is None else ssl_object.selected_alpn_protocol()
-        if self._transport is None or address is None or protocol not in PROTOCOLS:
+        if self._transport is None or address is None or protocol != ALPN:
             self.close()
             return
-        self._supports_admission, self._supports_claims = protocol != ALPN, protocol == ALPN_WITH_INSTANCES
-        if self._supports_admission:
-            self.accepted_kinds = (Kind.TOPICS, Kind.PROOFS, *([Kind.REFUSED] if self.is_outbound else []))
-        if self._supports_claims:
-            self.accepted_kinds = (*self.accepted_kinds, Kind.CLAIM, Kind.OBJECTION, Kind.ALL_CLEAR)
+        self.accepted_kinds = (*_OPENING_KINDS, Kind.REFUSED) if self.is_outbound else _OPENING_KINDS
         self.host = address[0]
         self._socket = PacedSocket(transport.get_extra_info("socket"), on_writable=self.flush)
         certificate = ssl_object.getpeercert(binary_form=True) if self.is_outbound else self._network.certificate
@@ -127,7 +114,7 @@ class TlsStream(Stream):
             self._network.identity,
             certificate=certificate,
             expected_peer_id=self._expected_peer_id,
-            allows_own_key=self._supports_claims and bool(self._network.claim.party),
+            allows_own_key=bool(self._network.claim.party),
         )
         self._transport.write(self._handshake.begin())
 
@@ -148,7 +135,7 @@ class TlsStream(Stream):
                 return
             self.send_proofs()
             if self.is_outbound:  # the listener sends its topics only after it has admitted the stream
-                self._awaits_proofs = self._supports_admission and not self.is_admitted()
+                self._awaits_proofs = not self.is_admitted()
                 if not self._awaits_proofs:
                     self._request_setup()
         super().data_received(data)
@@ -160,10 +147,7 @@ class TlsStream(Stream):
 
     def handle_message(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
-            self.topics = parse_name_list(message.body)
-            self._has_topics = True
-            if not self.setup_done.is_set():
-                self._advance_setup()
+            self._receive_topics(message.body)
         elif message.kind in (Kind.CLAIM, Kind.OBJECTION, Kind.ALL_CLEAR):
             self._handle_instance_message(message)
         elif message.kind is Kind.PROOFS:
@@ -212,21 +196,20 @@ class TlsStream(Stream):
         return self._network.gate.admission.admits(self.peer_id, self.proofs)
 
     def send_proofs(self) -> None:
-        """Send the peer this node's proofs, of which there may be none, unless the peer does not support them."""
-        if self._supports_admission:
-            self.send_names(Kind.PROOFS, self._network.gate.proofs)
-            self.flush()  # the proofs must arrive before the topics, and a shorter message would overtake them
+        """Send the peer this node's proofs, of which there may be none."""
+        self.send_names(Kind.PROOFS, self._network.gate.proofs)
+        self.flush()  # the proofs must arrive before the topics, and a shorter message would overtake them
 
     def _request_setup(self) -> None:
         """Begin the dialer's setup if it admits the listener. A stranger learns neither the party nor the world."""
-        if self._supports_claims and self.is_admitted():
+        if self.is_admitted():
             self.send_claim()
         else:
             self._advance_setup()
 
     @property
     def has_claimed(self) -> bool:
-        """Whether the peer has sent a claim. Releases before 0.5.0 send none."""
+        """Whether the peer has sent a claim."""
         return bool(self.peer_nonce)
 
     @property
@@ -235,9 +218,9 @@ class TlsStream(Stream):
         return self.peer_id == self._network.peer_id and self.claim.id == self._network.claim.id
 
     def send_claim(self) -> None:
-        """Send the peer this node's claim if it has changed, unless the peer does not support claims."""
+        """Send the peer this node's claim if it has changed."""
         claim = self._network.claim
-        if self._supports_claims and (self.is_outbound or self.has_claimed) and claim != self._sent_claim:
+        if (self.is_outbound or self.has_claimed) and claim != self._sent_claim:
             self._sent_claim = claim
             self.send_names(Kind.CLAIM, [encode_claim(claim, self.nonce).decode()])
             self.flush()  # a shorter message would overtake it
@@ -246,6 +229,13 @@ class TlsStream(Stream):
         """Tell the peer that this node has found no other instance of the peer's party."""
         self._send(Message(Kind.ALL_CLEAR, 0))
         self.flush()
+
+    def _receive_topics(self, body: bytes) -> None:
+        if not self.has_claimed:
+            raise FrameError("the peer has not stated its instance")
+        self.topics, self._has_topics = parse_name_list(body), True
+        if not self.setup_done.is_set():
+            self._advance_setup()
 
     def _handle_instance_message(self, message: Message) -> None:
         guard = self._network.guard
@@ -302,8 +292,7 @@ class TlsStream(Stream):
         if sign_of_life is None:
             self._advance_setup()
             return
-        if self.has_claimed:
-            self._send(Message(Kind.OBJECTION, 0, sign_of_life))
+        self._send(Message(Kind.OBJECTION, 0, sign_of_life))
         self._close_after_objection()
 
     def _close_after_objection(self) -> None:
@@ -320,11 +309,10 @@ class TlsStream(Stream):
         self._is_paced = True
 
     def _refuse(self) -> None:
-        """End the setup with a peer that is not admitted, and tell a dialer the reason if it can understand it."""
+        """End the setup with a peer that is not admitted, and tell a dialer the reason."""
         self._network.record_refusal(self.peer_id, self.host)
         if self.is_outbound:
             self.refusal = peer_not_admitted_error(self._network.peer_id, peer_id=self.peer_id)
-        if self.is_outbound or not self._supports_admission:
             self.close()
             return
         # Closing now could discard the frame. The dialer closes the stream, or else the handshake's timeout does.
@@ -352,10 +340,7 @@ class TlsStream(Stream):
 class ClaimQuery(TlsStream):
     """An outbound stream that closes as soon as it knows the listener's claim."""
 
-    is_answered = False
-
     def _advance_setup(self) -> None:
-        self.is_answered = self.has_claimed or not self._supports_claims
         self.close()
 
 

@@ -57,10 +57,7 @@ class SnapshotFinder:
             return max(found, answer or 0)
         # After a restore, the old blocks are only in the bucket until the backfill has reached them.
         in_bucket = await self.pruned.bucket.request(lambda source: source.snapshot_before(height), height=height)
-        if in_bucket is not None:
-            return in_bucket
-        # A peer of an earlier release cannot answer, but its disk or bucket may have the snapshot of this height.
-        return height if answer is None else 0
+        return in_bucket or 0
 
     async def _find_own(self, height: int) -> int:
         found = await asyncio.to_thread(self.ledger.snapshot_before, height)

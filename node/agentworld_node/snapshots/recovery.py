@@ -53,7 +53,7 @@ async def recover_snapshot(
     genesis = read_genesis(Path(config.genesis_file))
     settings = watch_settings(config)
     settings.reload()
-    speaks_libp2p = settings.content.network.is_libp2p_enabled(genesis.parameters.rules)
+    speaks_libp2p = bool(settings.content.network.libp2p)
     network = network or TlsNetwork(
         NetworkConfig(seed=load(Path(config.identity_file)).seed), libp2p=lambda: speaks_libp2p
     )

@@ -369,8 +369,7 @@ class HistoryFetcher:
 
         As proof, a connected node with the role ``storage`` must deliver the first and the last block by their hashes.
         A node that has both also has the blocks in between. Nodes without the role are not asked, because they may
-        delete the blocks too. Nodes of the first release do not answer this request: they have the blocks, but cannot
-        serve their events.
+        delete the blocks too.
         """
         block_hashes = {
             block_hash for block_hash in map(self.ledger.block_hash, (first, last)) if block_hash is not None

@@ -57,7 +57,7 @@ ANNOUNCE_SECONDS = 2.0
 POLL_SECONDS = 0.5
 BLOCKS_PER_REQUEST = 64
 BYTES_PER_RESPONSE = 4 * 1024 * 1024
-"""The size of the responses of earlier releases, and of those with pruned blocks."""
+"""The size of the responses with pruned blocks."""
 STEP_BYTES = 512 * 1024
 """The size of other responses. It is small, so that a node on a slow link commits blocks every few seconds."""
 MAX_HEAD_BYTES = 128 * 1024

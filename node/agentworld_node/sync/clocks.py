@@ -49,7 +49,7 @@ def serve_time(network: Network) -> None:
 async def measure_offset(network: Network, peer_id: str) -> int | None:
     """Measure by how many milliseconds a peer's clock is ahead of this node's clock.
 
-    Returns None if the peer does not answer properly and in time. Nodes of version 0.1.0 do not serve the time.
+    Returns None if the peer does not answer properly and in time.
     """
     sent_ms = monotonic_ms()
     try:

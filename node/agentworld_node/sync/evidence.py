@@ -10,11 +10,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 
-from agentworld_core.codec import decode, encode, encode_value
+from agentworld_core.codec import decode, encode_value
 from agentworld_core.consensus.equivocation import (
     MAX_EVIDENCE,
     MAX_PROOFS_PER_VALIDATOR,
-    Evidence,
     check_equivocation,
     evidence_id,
     offender_of,
@@ -32,7 +31,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import Equivocation
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.sync.signed_set import MAX_RESPONSE_BYTES, LegacySetProtocol, SignedSet
+from agentworld_node.sync.signed_set import SignedSet
 
 log = logging.getLogger(__name__)
 
@@ -45,11 +44,6 @@ class SharedEvidence(SignedSet[Equivocation]):
 
     gossip = "consensus.evidence"
     request = "compare_evidence"
-    legacy_protocol = LegacySetProtocol[Equivocation](
-        "get_evidence",
-        lambda world_id, items: encode(Evidence(world_id, items)),
-        lambda answer: decode(Evidence, answer, limit=MAX_RESPONSE_BYTES).items,
-    )
 
     ledger: Ledger
     metrics: Metrics

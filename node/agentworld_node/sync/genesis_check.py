@@ -7,24 +7,20 @@ commit.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol
-from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import is_shared
-from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
-from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.network.interface import Network
 from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
 
 log = logging.getLogger(__name__)
 
-FOUNDING = protocol("founding")
 COMPARE_GENESIS = protocol("compare_genesis")
 HASH_BYTES = 32
 # A peer can show that it has replaced its genesis only over a new connection. The refusal is therefore short, and is
@@ -62,33 +58,25 @@ class GenesisCheck:
     async def compare(self, peer_id: str, *, is_known: bool) -> None:
         """Compare genesis hashes with a peer, and refuse the peer for a while if they differ.
 
-        A peer that does not answer stays connected, because it may run an earlier release. ``is_known`` means that the
-        peer is a member or a configured peer. If several parties run the world, a failed comparison with such a peer is
-        retried.
+        A peer that does not answer stays connected, because it may be a libp2p client, a party that is still founding
+        the world, or a node that recovers a snapshot. ``is_known`` means that the peer is a member or a configured
+        peer. If several parties run the world, a failed comparison with such a peer is retried.
         """
         is_other_party = is_known and self._is_shared
         for attempt in range(ATTEMPTS if is_other_party else 1):
             if attempt:
                 await sleep_aligned(RETRY_SECONDS)
             try:
-                self._record(peer_id, await self._fetch_hash(peer_id, may_fetch_genesis=is_other_party))
+                self._record(peer_id, await self._fetch_hash(peer_id))
             except AgentWorldError as error:
                 log.debug("failed to compare the genesis with %s: %s", peer_id, error)
             else:
                 return
 
-    async def _fetch_hash(self, peer_id: str, *, may_fetch_genesis: bool) -> str:
+    async def _fetch_hash(self, peer_id: str) -> str:
         request = bytes.fromhex(self._own_hash)
-        try:
-            return _parse_hash(
-                await self._network.request(peer_id, COMPARE_GENESIS, request, timeout=REQUEST_TIMEOUT_SECONDS)
-            )
-        except ProtocolUnavailable:
-            if not may_fetch_genesis:
-                raise
-        # Version 0.1.0 can only send its whole genesis. The genesis of a shared world is at most 4 MiB in size.
-        response = await self._network.request(peer_id, FOUNDING, b"", timeout=REQUEST_TIMEOUT_SECONDS)
-        return await asyncio.to_thread(_hash_of_complete_genesis, response, peer_id)
+        response = await self._network.request(peer_id, COMPARE_GENESIS, request, timeout=REQUEST_TIMEOUT_SECONDS)
+        return _parse_hash(response)
 
     async def _serve(self, peer_id: str, request: bytes) -> bytes:
         self._record(peer_id, _parse_hash(request))
@@ -111,10 +99,3 @@ def _parse_hash(data: bytes) -> str:
     if len(data) != HASH_BYTES:
         raise InvalidField(f"must be {HASH_BYTES} bytes", field="genesis_hash", value=len(data))
     return data.hex()
-
-
-def _hash_of_complete_genesis(data: bytes, peer_id: str) -> str:
-    draft = read_draft(data, file=peer_id)
-    if not isinstance(draft.document, Genesis) or not draft.is_final:
-        raise InvalidField("does not have a complete genesis yet", field=peer_id)
-    return genesis_hash(draft.document)

@@ -2,7 +2,7 @@
 
 Every block and event that a search returns is verified. However, no proof shows that a peer has omitted no block, or
 has counted correctly, so only members and listed storage nodes are asked. If none of them can search a range, because
-it is pruned or they run an earlier release, this node fetches all blocks of the range in batches.
+it is pruned or they do not answer, this node fetches all blocks of the range in batches.
 """
 
 from __future__ import annotations

@@ -252,7 +252,7 @@ class PeerFinder:
 
     async def _check_peer(self, peer_id: str) -> None:
         """Ban a peer if it belongs to another world, and otherwise compare genesis hashes with it."""
-        # Probe with a request for zero blocks: nodes of every release answer it, and reject it for another world.
+        # Probe with a request for zero blocks, which a node of another world rejects.
         request = encode(GetBlocks(self._world_id, from_height=1, limit=0))
         try:
             await self.network.request(peer_id, GET_BLOCKS, request, timeout=REQUEST_TIMEOUT_SECONDS)

@@ -40,8 +40,6 @@ FAILURES_BEFORE_WARNING = 3
 
 T = TypeVar("T")
 ResponseHandler = Callable[[str, bytes], Awaitable[T]]
-Send = Callable[..., Awaitable[bytes]]
-"""A function that sends a request to one peer, with the signature of ``Network.request``."""
 _Pending = dict[asyncio.Task[bytes], PeerTransfer]
 
 
@@ -54,7 +52,7 @@ class PeerRequester:
 
     def __post_init__(self) -> None:
         self._in_flight: Counter[str] = Counter()  # requests in flight, by peer
-        self._failures = Counter[str]()  # consecutive requests that no peer has served, by protocol
+        self._failures = Counter[str]()  # consecutive requests that no peer has served, by subject
 
     async def request(
         self,
@@ -66,7 +64,7 @@ class PeerRequester:
         preferred: Collection[str] = (),
         not_found: set[str] | None = None,
         seconds: float = REQUEST_TIMEOUT_SECONDS,
-        send: Send | None = None,
+        subject: str = "",
     ) -> T:
         """Send a request to one peer after another, and return the result of handling the first valid response.
 
@@ -80,7 +78,7 @@ class PeerRequester:
         - ``not_found`` collects the peers that do not have the data. A peer is skipped while it is in this set, and is
           asked again if the caller removes it. Requests for the same data can share the set.
         - ``seconds`` is the longest silence of each peer.
-        - ``send`` replaces ``Network.request``. Peers are still scored under ``protocol``.
+        - ``subject`` is the name under which the peers are scored. The default is ``protocol``.
 
         The caller may change ``peers``, ``preferred`` and ``not_found`` while the request is in progress.
 
@@ -89,7 +87,7 @@ class PeerRequester:
         """
         not_found = set() if not_found is None else not_found
         peers = self.network.connected if peers is None else peers
-        send = self.network.request if send is None else send
+        subject = subject or protocol
         tried = set[str]()
         pending: _Pending = {}
         errors: list[AgentWorldError] = []
@@ -99,12 +97,12 @@ class PeerRequester:
                 candidates = [peer for peer in current_peers if peer not in not_found and peer not in tried]
                 if not candidates and not pending:
                     break
-                if rivals := self._rivals(candidates, protocol, pending.values()):
+                if rivals := self._rivals(candidates, subject, pending.values()):
                     transfer = PeerTransfer(
-                        peer_id=self._best_peer(rivals, protocol, preferred), started_ms=monotonic_ms()
+                        peer_id=self._best_peer(rivals, subject, preferred), started_ms=monotonic_ms()
                     )
                     tried.add(transfer.peer_id)
-                    pending[self._start_request(transfer, protocol, payload, seconds, send)] = transfer
+                    pending[self._start_request(transfer, protocol, payload, seconds, subject)] = transfer
                 done, _ = await asyncio.wait(pending, timeout=OBSERVE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
                     self._observe(pending.values())
@@ -112,40 +110,40 @@ class PeerRequester:
                 for request in [task for task in pending if task in done]:
                     peer_id = pending.pop(request).peer_id
                     try:
-                        result = await self._process_response(peer_id, protocol, request, handle_response)
+                        result = await self._process_response(peer_id, subject, request, handle_response)
                     except AgentWorldError as error:
                         errors.append(error)
                         if isinstance(error, NotFound):
                             not_found.add(peer_id)
                             tried.remove(peer_id)
                     else:
-                        self._note_success(protocol)
+                        self._note_success(subject)
                         return result
         finally:
             for request, transfer in pending.items():
                 # Cancel the requests that are no longer needed. Penalize a peer only if it is overdue.
                 if request.cancel():
-                    self._penalize_if_overdue(transfer, protocol, tried)
+                    self._penalize_if_overdue(transfer, subject, tried)
         failure = min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
         if errors and failure.retryable:
-            self._note_failure(protocol, failure)
+            self._note_failure(subject, failure)
         raise failure
 
-    def _rivals(self, candidates: Sequence[str], protocol: str, transfers: Collection[PeerTransfer]) -> list[str]:
+    def _rivals(self, candidates: Sequence[str], subject: str, transfers: Collection[PeerTransfer]) -> list[str]:
         """Return the candidates that are worth asking in addition to the transfers in progress."""
         now = monotonic_ms()
         return [
             peer_id
             for peer_id in candidates
             if all(
-                self._is_overdue(transfer, protocol, rival_rate=self.scores.rate(peer_id, now), copies=len(transfers))
+                self._is_overdue(transfer, subject, rival_rate=self.scores.rate(peer_id, now), copies=len(transfers))
                 for transfer in transfers
             )
         ]
 
-    def _is_overdue(self, transfer: PeerTransfer, protocol: str, *, rival_rate: int | None, copies: int = 1) -> bool:
+    def _is_overdue(self, transfer: PeerTransfer, subject: str, *, rival_rate: int | None, copies: int = 1) -> bool:
         """Return whether a transfer is late or slow. We wait longer with each of the ``copies`` of its request."""
-        now, patience_ms = monotonic_ms(), self.scores.timeout_ms(transfer.peer_id, protocol) * copies
+        now, patience_ms = monotonic_ms(), self.scores.timeout_ms(transfer.peer_id, subject) * copies
         if not transfer.is_overdue(now, patience_ms=patience_ms, rival_rate=rival_rate):
             return False
         # The usual latency may have been measured before the link became slow or its queues filled up.
@@ -175,28 +173,28 @@ class PeerRequester:
                 kept.append(transfer)
         return canceled_peers
 
-    def _penalize_if_overdue(self, transfer: PeerTransfer, protocol: str, asked_peers: Collection[str]) -> None:
+    def _penalize_if_overdue(self, transfer: PeerTransfer, subject: str, asked_peers: Collection[str]) -> None:
         """Back off from the peer of a canceled request if it was late, or much slower than another that was asked."""
         best_rate = max((self.scores.rate(peer_id, monotonic_ms()) or 0 for peer_id in asked_peers), default=0)
-        if self._is_overdue(transfer, protocol, rival_rate=best_rate):
-            self._record_failure(transfer, protocol, f"responded to {protocol} more slowly than usual")
+        if self._is_overdue(transfer, subject, rival_rate=best_rate):
+            self._record_failure(transfer, subject, f"responded to {subject} more slowly than usual")
 
-    def _record_failure(self, transfer: PeerTransfer, protocol: str, reason: str) -> None:
+    def _record_failure(self, transfer: PeerTransfer, subject: str, reason: str) -> None:
         self.scores.record_failure(
-            transfer.peer_id, protocol, monotonic_ms(), waited_ms=_latency_ms(transfer), why=reason
+            transfer.peer_id, subject, monotonic_ms(), waited_ms=_latency_ms(transfer), why=reason
         )
 
-    def _note_failure(self, protocol: str, error: AgentWorldError) -> None:
+    def _note_failure(self, subject: str, error: AgentWorldError) -> None:
         """Count a request that no peer has served, and log a series of such requests once."""
-        self._failures[protocol] += 1
-        if self._failures[protocol] == FAILURES_BEFORE_WARNING:
-            log.warning("%d requests for %s in a row have failed: %s", FAILURES_BEFORE_WARNING, protocol, error)
+        self._failures[subject] += 1
+        if self._failures[subject] == FAILURES_BEFORE_WARNING:
+            log.warning("%d requests for %s in a row have failed: %s", FAILURES_BEFORE_WARNING, subject, error)
 
-    def _note_success(self, protocol: str) -> None:
-        if self._failures.pop(protocol, 0) >= FAILURES_BEFORE_WARNING:
-            log.info("requests for %s succeed again", protocol)
+    def _note_success(self, subject: str) -> None:
+        if self._failures.pop(subject, 0) >= FAILURES_BEFORE_WARNING:
+            log.info("requests for %s succeed again", subject)
 
-    def _best_peer(self, peers: Sequence[str], protocol: str, preferred: Collection[str]) -> str:
+    def _best_peer(self, peers: Sequence[str], subject: str, preferred: Collection[str]) -> str:
         """Return the peer to ask next: by fewest penalties, then preferred peers first, then shortest expected wait."""
         now = monotonic_ms()
         rates = {peer_id: rate for peer_id in peers if (rate := self.scores.rate(peer_id, now)) is not None}
@@ -204,7 +202,7 @@ class PeerRequester:
         best_rate = max(rates.values(), default=None)
 
         def rank(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
-            wait_ms = self.scores.latency(peer_id, protocol).mean_ms + 1
+            wait_ms = self.scores.latency(peer_id, subject).mean_ms + 1
             if best_rate is not None:
                 wait_ms += LARGE_RESPONSE_BYTES * 1000 // max(1, rates.get(peer_id, best_rate))
             wait_ms *= self._in_flight[peer_id] + 1
@@ -213,7 +211,7 @@ class PeerRequester:
         return min(peers, key=rank)
 
     def _start_request(
-        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, send: Send
+        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, subject: str
     ) -> asyncio.Task[bytes]:
         """Start a request to one peer as a task, and count it as in flight until the task is done."""
 
@@ -221,17 +219,17 @@ class PeerRequester:
             self._in_flight -= Counter((transfer.peer_id,))
 
         self._in_flight[transfer.peer_id] += 1
-        request = start_shared_task(self._send_request(transfer, protocol, payload, seconds, send), name="ask-peer")
+        request = start_shared_task(self._send_request(transfer, protocol, payload, seconds, subject), name="ask-peer")
         # Use a callback instead of ``finally``: a task that is canceled before it starts runs none of its code.
         request.add_done_callback(on_done)
         return request
 
     async def _send_request(
-        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, send: Send
+        self, transfer: PeerTransfer, protocol: str, payload: bytes, seconds: float, subject: str
     ) -> bytes:
         """Send a request to one peer, record its speed or failure in the scores, and return the response."""
         try:
-            response = await send(transfer.peer_id, protocol, payload, timeout=seconds)
+            response = await self.network.request(transfer.peer_id, protocol, payload, timeout=seconds)
         except ProtocolUnavailable:
             raise
         except AgentWorldError as error:
@@ -240,18 +238,18 @@ class PeerRequester:
             if isinstance(error, RequestFailed) and error.remote_code == BucketUnavailable.code:
                 # The peer itself works. Backing off from it for its bucket's outage would delay the sync of new blocks.
                 raise BucketUnavailable(error.message) from error
-            self._record_failure(transfer, protocol, str(error))
+            self._record_failure(transfer, subject, str(error))
             raise
         now = monotonic_ms()
         took_ms = max(1, now - transfer.started_ms)
         if len(response) >= LARGE_RESPONSE_BYTES or transfer.rate is not None:
             # This replaces the rate of the connection, which the peer can inflate with other data.
             self.scores.record_rate(transfer.peer_id, now, rate=len(response) * 1000 // took_ms)
-        self.scores.record_response(transfer.peer_id, protocol, took_ms=_latency_ms(transfer))
+        self.scores.record_response(transfer.peer_id, subject, took_ms=_latency_ms(transfer))
         return response
 
     async def _process_response(
-        self, peer_id: str, protocol: str, request: asyncio.Task[bytes], handle_response: ResponseHandler[T]
+        self, peer_id: str, subject: str, request: asyncio.Task[bytes], handle_response: ResponseHandler[T]
     ) -> T:
         """Pass the response of a finished request to ``handle_response``, and ban the peer if it is invalid."""
         response = request.result()
@@ -260,15 +258,15 @@ class PeerRequester:
         except AgentWorldError as error:
             if error.retryable or isinstance(error, NotFound | RequestFailed):
                 raise  # not proof of a lie: the handler's own requests to other peers can fail too
-            already_banned = self.scores.is_banned(peer_id, protocol, monotonic_ms())
+            already_banned = self.scores.is_banned(peer_id, subject, monotonic_ms())
             log.log(
                 logging.DEBUG if already_banned else logging.WARNING,
                 "peer %s sent an invalid response to %s: %s",
                 peer_id,
-                protocol,
+                subject,
                 error,
             )
-            self.scores.ban(peer_id, protocol, monotonic_ms(), why=str(error))
+            self.scores.ban(peer_id, subject, monotonic_ms(), why=str(error))
             raise
 
 

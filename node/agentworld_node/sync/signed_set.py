@@ -14,7 +14,7 @@ import asyncio
 import itertools
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
 
 from agentworld_client.util.clock import monotonic_ms
@@ -44,7 +44,7 @@ from agentworld_core.set_reconciliation import (
     unpack_integers,
 )
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.network.interface import Network
 from agentworld_node.util.aio import Spawner, sleep_aligned, start_shared_task
 
 log = logging.getLogger(__name__)
@@ -75,19 +75,6 @@ class SetComparison:
     refused: int = 0
 
 
-@dataclass(frozen=True)
-class LegacySetProtocol(Generic[Item]):
-    """The protocol for reconciling a set with older nodes that do not support sketches.
-
-    The request carries a digest. If it differs from the peer's own, the peer responds with its entire set. ``request``
-    is the protocol's name, and ``encode`` and ``decode`` convert that response.
-    """
-
-    request: str
-    encode: Callable[[str, tuple[Item, ...]], bytes]
-    decode: Callable[[bytes], Sequence[Item]]
-
-
 class SignedSet(ABC, Generic[Item]):
     """A grow-only set of signed items. Subclasses define how the items are decoded, compared, verified and stored.
 
@@ -97,7 +84,6 @@ class SignedSet(ABC, Generic[Item]):
 
     gossip: str
     request: str
-    legacy_protocol: LegacySetProtocol[Item] | None = None
 
     @property
     @abstractmethod
@@ -202,8 +188,6 @@ class SignedSetExchange(Generic[Item]):
         """
         self._spawner.open(tasks)
         self._network.serve(self._protocol, self._serve)
-        if self._items.legacy_protocol is not None:
-            self._network.serve(protocol(self._items.legacy_protocol.request), self._serve_legacy)
         self._network.subscribe(self._topic, self._on_gossip)
         if periodic:
             tasks.create_task(self._reconcile_forever(), name=f"reconcile-{self._items.gossip}")
@@ -280,12 +264,7 @@ class SignedSetExchange(Generic[Item]):
         Returns the item counts, or None if the peer does not answer properly.
         """
         try:
-            try:
-                missing = await self._find_missing_labels(peer_id)
-            except ProtocolUnavailable:
-                if self._items.legacy_protocol is None:
-                    raise
-                return await self._reconcile_legacy(peer_id, self._items.legacy_protocol)
+            missing = await self._find_missing_labels(peer_id)
             if missing is None:
                 return SetComparison(in_sync=True)
             merged = refused = 0
@@ -306,23 +285,6 @@ class SignedSetExchange(Generic[Item]):
             log.debug("the request %s to %s failed: %s", self._items.request, peer_id, error)
             return None
         return SetComparison(in_sync=False, missing=len(missing), merged=merged, refused=refused)
-
-    async def _reconcile_legacy(self, peer_id: str, legacy: LegacySetProtocol[Item]) -> SetComparison:
-        """Reconcile with a peer that does not support sketches, by fetching its entire set if the digests differ.
-
-        This is needed during a rolling upgrade: an upgraded node must be able to vote before its peers are upgraded.
-        """
-        digest = self._items.digest.encode()
-        response = await self._network.request(
-            peer_id, protocol(legacy.request), digest, timeout=REQUEST_TIMEOUT_SECONDS
-        )
-        if not response:
-            return SetComparison(in_sync=True)
-        missing = [item for item in legacy.decode(response) if self._needs(item)]
-        results = [await self._accept_fetched(peer_id, encode(item)) for item in missing]
-        return SetComparison(
-            in_sync=False, missing=len(missing), merged=results.count(True), refused=results.count(False)
-        )
 
     async def _find_missing_labels(self, peer_id: str) -> list[int] | None:
         """Return the 64-bit ids (labels) of the items that only the peer has, or None if both sets are equal.
@@ -398,11 +360,6 @@ class SignedSetExchange(Generic[Item]):
         return encode(
             SetDifference(digest=digest, cells=cells_to_bytes(self._cells(size)[request.known_cells :]), items=())
         )
-
-    async def _serve_legacy(self, _peer_id: str, digest: bytes) -> bytes:
-        if self._items.legacy_protocol is None or digest == self._items.digest.encode():
-            return b""
-        return self._items.legacy_protocol.encode(self._world_id, tuple(self._items.items()))
 
     def _cells(self, size: int) -> list[int]:
         """Return the first ``size`` cells of this set's sketch, the summary from which a peer decodes the difference.

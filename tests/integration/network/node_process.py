@@ -9,7 +9,7 @@ from typing import Any
 
 from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from tests.integration.network.older import OlderNetwork
+from tests.integration.network.libp2p_only import Libp2pOnlyNetwork
 
 TOPIC = "aw.w.action"
 
@@ -42,7 +42,7 @@ async def run_command(network: TlsNetwork, command: dict[str, Any]) -> dict[str,
 
 
 async def main(kind: str, seed: str, port: str) -> None:
-    network = (OlderNetwork if kind == "libp2p" else TlsNetwork)(
+    network = (Libp2pOnlyNetwork if kind == "libp2p" else TlsNetwork)(
         NetworkConfig(seed=bytes.fromhex(seed), listen_port=int(port))
     )
     network.subscribe(TOPIC, lambda author, payload: emit(event="message", author=author, payload=payload[:64].hex()))

@@ -24,7 +24,7 @@ from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_supervisor.ports import free_port
 from tests import waiting
-from tests.integration.network.older import OlderNetwork
+from tests.integration.network.libp2p_only import Libp2pOnlyNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 
 ROOT = Path(__file__).parents[3]
@@ -67,7 +67,7 @@ async def ask_until(network: Network, peer_id: str, payload: bytes) -> bytes:
 
 def network_of(kind: str, config: NetworkConfig, *, limits: Limits | None = None) -> TlsNetwork:
     """Create a network of the kind "tls", "libp2p" or "both"."""
-    made = OlderNetwork if kind == "libp2p" else TlsNetwork
+    made = Libp2pOnlyNetwork if kind == "libp2p" else TlsNetwork
     return made(config, limits=limits, libp2p=lambda: kind == "both")
 
 

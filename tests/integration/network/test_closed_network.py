@@ -14,7 +14,7 @@ from agentworld_core.peer_admission import PeerAdmission
 from agentworld_node.network import dialer, handshake, stream, tls, tls_stream
 from agentworld_node.network.frames import FrameWriter, Kind, Message, encode_request
 from agentworld_node.network.gate import MAX_PROOFS_BYTES
-from agentworld_node.network.interface import Peer
+from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.network.libp2p import swarm
 from agentworld_node.network.tls import TlsNetwork
 from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group, publish_until
@@ -192,25 +192,21 @@ async def test_a_dialer_that_ignores_its_refusal_is_closed_by_the_handshake_time
     assert dialing[0].is_closed
 
 
-@pytest.mark.parametrize("older", ["dials", "listens"])
-async def test_a_member_without_the_admission_frames_is_admitted_by_its_id(
-    nets: Group, monkeypatch: pytest.MonkeyPatch, older: str
+@pytest.mark.parametrize("protocol", ["agentworld/1", "agentworld/2"])
+@pytest.mark.parametrize("side", ["dials", "listens"])
+async def test_a_member_that_offers_a_protocol_without_proofs_or_claims_is_refused(
+    nets: Group, monkeypatch: pytest.MonkeyPatch, side: str, protocol: str
 ) -> None:
-    member, node = nets.make(), nets.make()
-    context: ssl.SSLContext = handshake.client_context.__wrapped__() if older == "dials" else member._context
-    context.set_alpn_protocols([handshake.ALPN])
-    if older == "dials":
-        monkeypatch.setattr(tls, "client_context", lambda: context)
-    member.restrict(opened())
+    member, node = await start(nets, opened()), await start(nets)
     node.restrict(closed(member))
-    await member.start()
-    await node.start()
-    dialing, listening = (member, node) if older == "dials" else (node, member)
-    dialing.set_peers([nets.peer(listening)])
-    assert await ask_until(member, node.peer_id, b"hello") == b"hello"
-    assert node.streams[member.peer_id].proofs == member.streams[node.peer_id].proofs == ()
-    node.restrict(closed())
-    assert node.connected() == ()
+    context: ssl.SSLContext = handshake.client_context.__wrapped__() if side == "dials" else member._context
+    context.set_alpn_protocols([protocol])
+    if side == "dials":
+        monkeypatch.setattr(tls, "client_context", lambda: context)
+    dialing, listening = (member, node) if side == "dials" else (node, member)
+    with pytest.raises(PeerUnavailable):
+        await dialing._dial("127.0.0.1", listening.port, listening.peer_id)
+    assert node.counters()["connections_opened"] == 0
 
 
 async def test_a_gateway_exchanges_gossip_with_a_party_that_refuses_it(nets: Group) -> None:

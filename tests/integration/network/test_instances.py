@@ -7,7 +7,6 @@ import dataclasses
 import hashlib
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
@@ -19,9 +18,10 @@ from agentworld_core.membership.parties import party_of_id, with_party_labels
 from agentworld_core.messages import Member
 from agentworld_core.planning.node_config import Instance
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network import dialer, handshake, instance_guard, tls_stream
+from agentworld_node.network import dialer, instance_guard, tls_stream
+from agentworld_node.network.frames import Kind
 from agentworld_node.network.instance_guard import INSTANCE_FILE, InstanceGuard
-from agentworld_node.network.interface import Peer
+from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.network.tls import NetworkConfig
 from agentworld_supervisor.ports import free_port
 from tests.integration.network.support import eventually, network_of
@@ -235,20 +235,28 @@ async def test_an_original_is_protected_before_and_after_it_gets_an_id(world: Wo
     assert bo.network.counters()["connections_opened"] == 1
 
 
-@pytest.mark.parametrize("kind", ["tls", "libp2p"])
-async def test_a_party_recovers_beside_an_earlier_release(
-    world: World, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_member_without_a_claim_does_not_end_a_search(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(instances, "STRAGGLER_MS", 0)
-    bo = await world.start("bo-0", "", kind=kind)
-    bo.network._context.set_alpn_protocols([handshake.ALPN_WITH_ADMISSION])
-    ada = await world.start("ada-0", COPY, kind="tls" if kind == "tls" else "both")
-    ada.guard.may_original_object = waits = Mock(return_value=True)
-    ada.dial(bo)
-    await eventually(lambda: waits.call_count > 3)
-    assert ada.guard.claim.stage is Stage.SEARCHING
-    waits.return_value = False
-    await eventually(bo.network.connected)
+    bo, copy = await world.start("bo-0", "", kind="libp2p"), await world.start("ada-0", COPY, kind="both")
+    port, peer_id = bo.network.port, bo.network.peer_id
+    assert not await copy.network.may_dial_libp2p("127.0.0.1", port, peer_id=peer_id, host_name="")
+    assert not copy.guard._search.is_over(FOREVER_MS**2, others=[peer_id], is_quorum_alone=False)
+
+
+async def test_a_stream_without_a_claim_is_closed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    ada, bo = await world.start("ada-0"), await world.start("bo-0")
+    monkeypatch.setattr(tls_stream.TlsStream, "_request_setup", lambda stream: stream.send_names(Kind.TOPICS, []))
+    with pytest.raises(PeerUnavailable):
+        await ada.network._dial("127.0.0.1", bo.network.port, bo.network.peer_id)
+    assert (bo.network.counters()["malformed"], bo.network.counters()["connections_opened"]) == (1, 0)
+
+
+async def test_a_living_node_without_an_id_is_not_replaced_by_one_that_has_an_id(world: World) -> None:
+    ada, bo = await world.start_pair("")
+    await (await world.start("ada-0")).is_refused_by(bo)
+    assert bo.has(ada)
+    await ada.stop()
+    await world.nodes[-1].connect(bo)
 
 
 async def test_a_copied_world_reaches_its_original_over_neither_transport(world: World) -> None:

@@ -70,7 +70,7 @@ def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -
 async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the kind "tls", only one node also speaks libp2p. It is the bridge to the older node."""
+    """With the kind "tls", only one node also speaks libp2p. It is the bridge to the libp2p-only node."""
     new = [nets.make(kind="both"), nets.make(), nets.make()]
     networks = [*new, nets.make(kind="libp2p")]
     got = [listen(network) for network in networks]
@@ -169,19 +169,19 @@ async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Gro
 async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (stream, tls):  # a network reads its setting at this interval
         monkeypatch.setattr(module, "CHECK_INTERVAL_SECONDS", 0.1)
-    one, two, older = nets.make(), nets.make(), nets.make(kind="libp2p")
-    for network in (one, two, older):
+    one, two, libp2p_only = nets.make(), nets.make(), nets.make(kind="libp2p")
+    for network in (one, two, libp2p_only):
         await network.start()
     one._libp2p_enabled = lambda: False
     await eventually(lambda: one.libp2p is None)
-    one.set_peers([nets.peer(two), nets.peer(older)])
+    one.set_peers([nets.peer(two), nets.peer(libp2p_only)])
     await eventually(lambda: two.peer_id in one.streams)
     before = one.streams[two.peer_id]
     for is_wanted in (True, False, True):
         one._libp2p_enabled = lambda is_wanted=is_wanted: is_wanted
-        await eventually(lambda is_wanted=is_wanted: (older.peer_id in one.connected()) == is_wanted)
-        await eventually(lambda is_wanted=is_wanted: bool(older.connected()) == is_wanted)
-    assert await ask_until(older, one.peer_id, b"again") == b"again"
+        await eventually(lambda is_wanted=is_wanted: (libp2p_only.peer_id in one.connected()) == is_wanted)
+        await eventually(lambda is_wanted=is_wanted: bool(libp2p_only.connected()) == is_wanted)
+    assert await ask_until(libp2p_only, one.peer_id, b"again") == b"again"
     assert one.streams[two.peer_id] is before
 
 

@@ -109,7 +109,7 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
             for suffix in TOPICS:
                 for data in (b"", b"garbage", os.urandom(2000), bytes(900_000)):
                     await network.publish(topic("aurora", suffix), data)
-            for protocol in ("get_blocks", "compare_revocations", "get_part", "nothing"):
+            for protocol in ("get_blocks", "compare_revocations", "get_content", "nothing"):
                 for data in (b"", b"garbage", bytes(1_000_000)):
                     with contextlib.suppress(RequestFailed, TimedOut):
                         await network.request(peer_id("v0"), f"/aw/rr/1.0.0/{protocol}", data, timeout=10)

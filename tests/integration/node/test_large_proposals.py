@@ -19,7 +19,7 @@ from tests.waiting import until
 LARGE = dataclasses.replace(PARAMETERS, max_batch_bytes=1024 * 1024, block_interval_ms=300)
 ACTIONS, PAYLOAD = 59, 15_000
 NEAR_LIMIT = 850 * 1024
-FETCHED = 'agentworld_parts_total{outcome="fetched"}'
+FETCHED = 'agentworld_proposal_batches_total{outcome="fetched"}'
 
 
 class Load:
@@ -57,8 +57,8 @@ async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and
         await world.commit(writer, load.next())
         others = [world[name] for name in VALIDATORS if name != writer]
         await world.same_head()
-        # Three of four validators are a quorum. The fourth may lag and fetch the whole block instead of its parts.
-        assert sum([await node.metric(FETCHED) >= 14 for node in world.nodes.values()]) >= 2
+        # Three of four validators are a quorum. The fourth may lag and fetch the whole block instead of its batch.
+        assert sum([await node.metric(FETCHED) >= 1 for node in world.nodes.values()]) >= 2
 
         under_way = asyncio.create_task(world.commit(writer, load.next()))
         await others[0].kill()
@@ -84,5 +84,5 @@ async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and
 
 async def _nothing_was_wrong(world: Cluster) -> None:
     for node in world.nodes.values():
-        assert await node.metric('agentworld_parts_total{outcome="wrong"}') == 0
+        assert await node.metric('agentworld_proposal_batches_total{outcome="wrong"}') == 0
         assert "Traceback" not in node.log.read_text()

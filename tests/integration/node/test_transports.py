@@ -37,26 +37,26 @@ async def all_have(world: Cluster, metric: str, value: float) -> bool:
     return all([await node.metric(metric) == value for node in world.nodes.values()])
 
 
-@pytest.mark.long  # test_rolling_upgrade.py also runs nodes that have only libp2p
+@pytest.mark.long
 async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_restarts(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with cluster(material) as world:
         material.write_settings({"network": {"libp2p": True}})
-        newer = world["v3"].command
-        world["v3"].command = lambda: (sys.executable, "-m", "tests.integration.node.older_node", *newer()[3:])
+        usual = world["v3"].command
+        world["v3"].command = lambda: (sys.executable, "-m", "tests.integration.node.libp2p_only_node", *usual()[3:])
         await world.start()
         agents, actions = registrations(20)
         for number, name in enumerate(world.nodes):
             await world.commit(name, actions[5 * number : 5 * number + 5])
         await world.same_head()
         await until(lambda: all_have(world, "agentworld_peers_connected", 3), "all are connected")
-        # nonzero from before the older node connected
+        # nonzero from before the libp2p-only node connected
         before = [await node.metric(DIRECTLY) for node in world.nodes.values()]
         await world.commit("v0", [agents[3].act("agent.move", {"to": [4, 4]})])
         assert [await node.metric(DIRECTLY) for node in world.nodes.values()] == before
 
         await world["v3"].stop()
-        world["v3"].command = newer
+        world["v3"].command = usual
         await world.start("v3")
         await speak_directly(world)
         await world.commit("v3", [agents[0].act("agent.move", {"to": [1, 1]})])

@@ -20,7 +20,6 @@ from agentworld_core.ids import head_key, protocol, topic
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.messages import BlockBundle, Blocks, Vote, WorldHeadAnnounce
 from agentworld_core.signing import sign
-from agentworld_node.consensus.legacy_parts import GET_PART
 from agentworld_node.network.interface import RequestHandler
 from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.block_sync import GET_BLOCKS
@@ -70,11 +69,11 @@ class Liar:
         def spoiling(protocol: str, handler: RequestHandler) -> None:
             if protocol == GET_BLOCKS:
                 handler = self._spoiled(handler)
-            elif protocol in (GET_PART, GET_CONTENT):
+            elif protocol == GET_CONTENT:
                 handler = self._garbled(handler)
             elif protocol in SETS:
                 handler = self._concealed(handler)
-            is_content = protocol in (GET_BLOCKS, GET_PART, GET_CONTENT)
+            is_content = protocol in (GET_BLOCKS, GET_CONTENT)
             serve(protocol, self._delayed(handler) if is_slow and is_content else handler)
 
         network.serve = spoiling  # type: ignore[method-assign]

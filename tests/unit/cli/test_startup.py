@@ -125,12 +125,6 @@ def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
     assert "publish" in python("-m", "agentworld_node", "module").stderr
 
 
-@pytest.mark.parametrize(("function", "program"), [("main", "agentworld"), ("kubectl_plugin", "kubectl agentworld")])
-def test_the_scripts_of_an_earlier_editable_installation_still_start(function: str, program: str) -> None:
-    result = python("-c", f"from agentworld_node.cli import {function}; {function}()", "--help")
-    assert f"Usage: {program} " in result.stdout, result.stderr
-
-
 @pytest.mark.parametrize(("module", "extra"), [("agentworld_node", "node"), ("agentworld_operator", "operator")])
 def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str, extra: str) -> None:
     result = python("-S", "-m", module, "--help")  # -S: without installed packages

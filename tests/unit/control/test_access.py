@@ -199,12 +199,12 @@ def test_value_of_a_player_token_gains_no_right_from_another_token(roles: list[s
         assert (store.team(), store.role_of(value), store.policy) == (value, accepted, plan.policy)
 
 
-def test_node_without_the_role_player_applies_the_policy_and_refuses_players() -> None:
+def test_access_file_has_the_rules_for_players_in_a_field_of_their_own() -> None:
     team, players = (TokenGrant(name="a", role=role, digest=token_digest(role)) for role in ("Submit", "Player"))
     policy = AccessPolicy(internal_key="ab" * 32, clients=ClientRules(anonymous="Player", tokens=(team, players)))
     written = json.loads(policy.to_json())
     assert AccessPolicy.from_dict(written) == policy
-    del written["playerClients"]  # such a node ignores unknown fields
+    del written["playerClients"]
     assert AccessPolicy.from_dict(written).clients == ClientRules(anonymous="None", tokens=(team,))
 
 

@@ -16,7 +16,7 @@ from agentworld_cli.app import FAILED, app
 from agentworld_cli.commands import governance
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft
-from agentworld_node.sync.genesis_check import FOUNDING
+from agentworld_node.membership.draft_exchange import FOUNDING
 from agentworld_supervisor.shared_genesis import GenesisExchange
 from tests.unit.control.founders import Founders
 from tests.waiting import eventually

@@ -404,9 +404,7 @@ class TestWatchedFiles:
             '{"revocation": {"reconcileInterval": "5s", "autoRevokeMissingKeys": false}, "ofALaterRelease": 1}'
         )
         settings.reload()
-        assert settings.content == NodeSettings(
-            revocation=RevocationSpec(reconcile_interval_ms=5000, auto_revoke_missing_keys=False)
-        )
+        assert settings.content == NodeSettings(revocation=RevocationSpec(reconcile_interval_ms=5000))
         path.write_text('{"revocation": {"reconcileInterval": "0s"}}')
         settings.reload()
         assert settings.content.revocation.reconcile_interval_ms == 5000

@@ -23,7 +23,6 @@ from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
     NotFound,
-    Unsupported,
     WrongWorld,
 )
 from agentworld_core.ids import topic
@@ -195,7 +194,7 @@ class TestStandaloneObserver:
         assert isinstance(silent, NotAvailable)
         assert silent.field == "--peer"
         assert silent.message == text_snapshot
-        assert silent.remedy.split(". ")[:2] == text_snapshot  # a note on libp2p may follow
+        assert silent.remedy.split(". ") == text_snapshot
         (validator,) = await alone.start("v0")
         assert isinstance(await self.fails(alone, world_id="mars"), WrongWorld)
         assert isinstance(await self.fails(alone, genesis_hash="0" * 64), NotFound)
@@ -208,9 +207,8 @@ class TestStandaloneObserver:
         assert isinstance(wrong, HashMismatch)
         assert wrong.field == "--peer"
         del validator.network._server._handlers[GET_CONTENT]
-        old = await self.fails(alone)
-        assert isinstance(old, Unsupported)
-        assert "--genesis-file FILE" in str(old)
+        unserved = await self.fails(alone)
+        assert (type(unserved), unserved.message) == (NotAvailable, "the peer does not serve the genesis")
         file = alone.material.genesis_file
         assert isinstance(await self.fails(alone, genesis_file=file, genesis_hash="0" * 64), HashMismatch)
         async with self.observing(alone, genesis_file=file) as observer:

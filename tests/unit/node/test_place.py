@@ -40,10 +40,11 @@ async def test_copy_waits_until_it_is_adopted_or_terminated(
     assert await waiting == is_adopted
 
 
-async def test_pod_without_a_token_starts_and_one_with_a_damaged_token_does_not(tmp_path: Path) -> None:
+async def test_pod_with_a_damaged_or_missing_token_does_not_start(tmp_path: Path) -> None:
     config = write_files(tmp_path, account="copy", listed="original")
     (tmp_path / "token").write_text("damaged")
     with pytest.raises(InvalidField, match="ServiceAccount token"):
         await place.wait_for_own_settings(config, StartupProgress())
     (tmp_path / "token").unlink()
-    assert await place.wait_for_own_settings(config, StartupProgress())
+    with pytest.raises(InvalidField, match="ServiceAccount token"):
+        await place.wait_for_own_settings(config, StartupProgress())

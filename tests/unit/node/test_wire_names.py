@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from agentworld_core.codec import schema_table
 from agentworld_core.errors import (
     RETRYABLE_WIRE_CODES,
     WIRE_CODES,
@@ -28,7 +29,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import legacy_parts, outlines, recovery
+from agentworld_node.consensus import outlines, recovery
 from agentworld_node.lease import handover
 from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
@@ -43,7 +44,6 @@ from agentworld_node.sync.evidence import SharedEvidence
 def test_request_protocol_names_are_unchanged() -> None:
     used = [
         block_sync.GET_BLOCKS,
-        legacy_parts.GET_PART,
         outlines.GET_BATCH,
         blobs.GET_CONTENT,
         state_sync.GET_SNAPSHOT,
@@ -52,8 +52,6 @@ def test_request_protocol_names_are_unchanged() -> None:
         history_search.GET_ACTIVITY,
         snapshot_finder.FIND_SNAPSHOT,
         protocol(SharedRevocations.request),
-        protocol(SharedRevocations.legacy_protocol.request),
-        protocol(SharedEvidence.legacy_protocol.request),
         protocol(SharedEvidence.request),
         handover.GET_WRITER,
         handover.TRANSFER_WRITER,
@@ -71,7 +69,6 @@ def test_request_protocol_names_are_unchanged() -> None:
     ]
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
-        "/aw/rr/1.0.0/get_part",
         "/aw/rr/1.0.0/get_batch",
         "/aw/rr/1.0.0/get_content",
         "/aw/rr/1.0.0/get_snapshot",
@@ -80,8 +77,6 @@ def test_request_protocol_names_are_unchanged() -> None:
         "/aw/rr/1.0.0/get_activity",
         "/aw/rr/1.0.0/find_snapshot",
         "/aw/rr/1.0.0/compare_revocations",
-        "/aw/rr/1.0.0/get_revocations",
-        "/aw/rr/1.0.0/get_evidence",
         "/aw/rr/1.0.0/compare_evidence",
         "/aw/rr/1.0.0/get_writer",
         "/aw/rr/1.0.0/transfer_writer",
@@ -97,6 +92,10 @@ def test_request_protocol_names_are_unchanged() -> None:
         "/aw/rr/1.0.0/get_time",
         "/aw/rr/1.0.0/prove_life",
     ]
+
+
+def test_retired_schema_numbers_are_not_reused() -> None:
+    assert schema_table().keys().isdisjoint({34, 35})
 
 
 def test_gossip_topics_are_unchanged() -> None:

@@ -77,7 +77,7 @@ def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(
     with WorldFile(folder / "world.sqlite") as world:
         world.put([b"nobody's"])
     assert wording(invoke("gc", "--node-data", folder, "--dry-run")) == text_snapshot(name="dry run")
-    told = json.loads(invoke("gc", "--node-data", folder, "--quarantine", "-o", "json").output)
+    told = json.loads(invoke("gc", "--node-data", folder, "-o", "json").output)
     assert told["removed"] == {"blobs": 1, "bytes": 8}
     result = invoke("gc", "--node-data", folder, "--max-bytes", 1)
     assert result.exit_code == FAILED

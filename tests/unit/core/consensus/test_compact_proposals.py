@@ -12,7 +12,6 @@ from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import verify_compact_proposal
 from agentworld_core.consensus.compact_proposals import (
     FETCHES_PER_PEER,
-    PART_BYTES,
     SERVED_PER_PROPOSER,
     BatchFetch,
     OfferedBatches,
@@ -32,10 +31,10 @@ def compact_proposal(mark: int = 0, *, height: int = 1, proposer: str = "a") -> 
 
     The batch is random bytes, because the code under test never parses it.
     """
-    data = random.Random(mark).randbytes(2 * PART_BYTES + 17)
+    data = random.Random(mark).randbytes(1000)
     body = proposal(proposer, R(1, 0), height=height, mark=str(mark))
     block = dataclasses.replace(body.block, action_root=content_id(data))
-    return ProposalOffer(body.proposal, block, len(data), ()), data
+    return ProposalOffer(body.proposal, block, len(data)), data
 
 
 def start_fetch(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> BatchFetch:
@@ -47,7 +46,7 @@ def start_fetch(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> 
 class TestCompactProposals:
     def test_compact_proposal_with_its_batch_encodes_as_the_full_proposal(self) -> None:
         body = proposal("b", R(1, 0))
-        assert encode_full_proposal(ProposalOffer(body.proposal, body.block, 0, ()), encode(body.batch)) == encode(body)
+        assert encode_full_proposal(ProposalOffer(body.proposal, body.block, 0), encode(body.batch)) == encode(body)
 
     def test_compact_proposal_with_a_different_block_is_rejected(self) -> None:
         body = proposal("b", R(1, 0))

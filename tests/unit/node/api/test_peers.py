@@ -56,9 +56,9 @@ async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world
         "stranger": (False, False),
     }
     assert (peers["g0"]["roles"], peers["g1"]["roles"]) == ([], ["storage"]), "no member, so the list tells"
-    figures = ("round_trip_ms", "latency_ms", "undelivered_bytes")
-    assert [peers["g0"][name] for name in figures] == [250, 250, 900], "an old response time is not shown"
-    assert [peers["g1"][name] for name in figures] == [None, None, None]
+    figures = ("round_trip_ms", "undelivered_bytes")
+    assert [peers["g0"][name] for name in figures] == [250, 900], "an old response time is not shown"
+    assert [peers["g1"][name] for name in figures] == [None, None]
     (ban,) = peers["stranger"]["bans"]
     assert (ban["subject"], ban["reason"], 0 < ban["ends_in_ms"] <= 10_000) == ("head", "is forged", True)
     assert peers["stranger"]["strikes"] == 1

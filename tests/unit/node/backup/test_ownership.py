@@ -125,10 +125,7 @@ async def test_idle_original_refuses_a_copy_for_good(drill: Drill, height: int) 
 
     copy.restart()
     recovered = drill.site(OTHER_COPY)
-    await drill.run(70, copy, recovered)
-    assert recovered.ownership.expects_answer == bool(height)
-    await drill.run(100, copy, recovered)
-    assert not recovered.ownership.expects_answer
+    await drill.run(170, copy, recovered)
     assert not await recovered.may_write()
     await drill.run(30, copy, recovered)
     assert (await copy.may_write(), await recovered.may_write()) == (False, True)
@@ -411,7 +408,7 @@ async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("store")
-async def test_copy_leaves_the_backup_to_an_earlier_release_that_has_uploaded_other_blocks(
+async def test_copy_leaves_the_backup_to_an_original_without_an_id_that_has_uploaded_other_blocks(
     alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)

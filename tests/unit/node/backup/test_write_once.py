@@ -149,7 +149,7 @@ async def test_index_pages_ask_for_the_upgrade_that_continues_the_backup(locked:
     assert await locked.restored() == chain().bundles
 
 
-async def test_the_head_of_the_previous_release_is_followed_and_left_alone(locked: Bucket) -> None:
+async def test_a_head_without_confirmations_is_followed_and_left_alone(locked: Bucket) -> None:
     node = await locked.filled()
     marker = head_name(node.ledger.genesis_hash)
     for first, last in ((1, 5), (6, 7)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -15,20 +15,18 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
     MAX_FULL_PROPOSAL_BYTES,
     MAX_OFFER_BYTES,
-    PART_BYTES,
     ProposalOffer,
 )
 from agentworld_core.errors import HashMismatch, NotAvailable
 from agentworld_core.hashing import content_id
-from agentworld_core.ids import topic
+from agentworld_core.ids import protocol, topic
 from agentworld_core.messages import Round
 from agentworld_core.signing import sign
 from agentworld_node.consensus import compact_proposals as offers_module
 from agentworld_node.consensus.compact_proposals import OfferExchange
-from agentworld_node.consensus.legacy_parts import GET_PART, GetPart, Part
 from agentworld_node.consensus.outlines import GET_BATCH
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.interface import Peer, RequestFailed, RequestHandler
+from agentworld_node.network.interface import Peer, RequestHandler
 from agentworld_node.sync.blobs import GET_CONTENT, MAX_CONCURRENT_READS, BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
@@ -41,14 +39,14 @@ from tests.waiting import eventually
 
 OFFERS = topic("aurora", "consensus.offer")
 NAMES = ("me", "pa", "pb", "stranger")
-DATA = random.Random(3).randbytes(3 * PART_BYTES + 5)
-PARTS = {content_id(part): part for part in (DATA[at : at + PART_BYTES] for at in range(0, len(DATA), PART_BYTES))}
+DATA = random.Random(3).randbytes(200_000)
+BATCHES = "agentworld_proposal_batches_total"
 
 
 def large() -> ProposalOffer:
     body = proposal("a", R(1, 0))
     block = dataclasses.replace(body.block, action_root=content_id(DATA))
-    return ProposalOffer(body.proposal, block, len(DATA), tuple(PARTS))
+    return ProposalOffer(body.proposal, block, len(DATA))
 
 
 class Exchange:
@@ -79,11 +77,11 @@ class Exchange:
 
         self.networks[name].serve(protocol, noted)
 
-    async def ask(self, protocol: str, question: GetContents | GetPart) -> bytes:
+    async def ask(self, protocol: str, question: GetContents) -> bytes:
         return await self.networks["pb"].request("me", protocol, encode(question), timeout=PATIENCE)
 
     def outcomes(self) -> dict[str, int]:
-        series = self.metrics._counters.get("agentworld_parts_total", {})
+        series = self.metrics._counters.get(BATCHES, {})
         return {dict(labels)["outcome"]: count for labels, count in series.items()}
 
 
@@ -136,12 +134,12 @@ class TestExchange:
         await eventually(lambda: it.whole)
         it.exchange.receive_offer("pb", offer)
         assert it.whole == [("pa", DATA), ("pb", DATA)], "what is known is not fetched again"
-        assert it.outcomes() == {"fetched": 4}
+        assert it.outcomes() == {"fetched": 1}
         for _ in range(MAX_CONCURRENT_READS):
             await it.content._read_slots.acquire()  # simulate history reads that occupy all slots
         question = GetContents(WORLD, (offer.block.action_root, "a" * 64), None)
         assert await it.ask(GET_CONTENT, question) == encode(Contents((DATA,), ()))
-        assert it.outcomes() == {"fetched": 4, "served": 4}
+        assert it.outcomes() == {"fetched": 1, "served": 1}
 
     @pytest.mark.parametrize(
         ("handler", "is_wrong"),
@@ -156,7 +154,7 @@ class TestExchange:
         it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
         assert (it.whole, it.asked) == ([("pb", DATA)], ["pa", "pb"])
-        assert it.outcomes() == ({"wrong": 4} if is_wrong else {}) | {"fetched": 4}
+        assert it.outcomes() == ({"wrong": 1} if is_wrong else {}) | {"fetched": 1}
         if is_wrong:
             with pytest.raises(HashMismatch):
                 it.exchange.receive_offer("pa", large())
@@ -176,7 +174,7 @@ class TestExchange:
         it.answer("pa", refusing)
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
-        await eventually(lambda: it.outcomes() == {"refused": 4})
+        await eventually(lambda: it.outcomes() == {"refused": 1})
         await asyncio.sleep(60)
         assert it.asked == ["pa", "pb"]
         it.answer("pb", right)
@@ -197,53 +195,21 @@ class TestExchange:
         body = proposal("a", R(1, 0))
         assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES) is None
         assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is not None
-        for name, value in (("MAX_PARTS", 0), ("MAX_OFFER_BYTES", 100)):
+        for name, value in (("MAX_OFFERED_BATCH_BYTES", 0), ("MAX_OFFER_BYTES", 100)):
             with monkeypatch.context() as patch:
                 patch.setattr(offers_module, name, value)
                 assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
 
-
-class TestOlderNodes:
-    """Nodes that support only protocol version 0 serve either no content by id, or only committed content."""
-
-    @staticmethod
-    def add(it: Exchange, name: str, *, serves_content: bool, how: Callable[[bytes], bytes]) -> None:
-        async def give(_peer_id: str, payload: bytes) -> bytes:
-            return how(PARTS[decode(GetPart, payload).part])
-
-        it.answer(name, give, protocol=GET_PART)
-        if serves_content:
-            it.answer(name, nothing)
-
     @pytest.mark.parametrize("serves_content", [False, True])
-    async def test_their_batches_are_fetched_in_parts(self, it: Exchange, serves_content: bool) -> None:
-        self.add(it, "pa", serves_content=serves_content, how=lambda part: encode(Part(part)))
-        it.answer("pb", nothing)
-        it.exchange.receive_offer("pa", large())
+    async def test_the_parts_that_an_offer_lists_are_ignored(self, it: Exchange, serves_content: bool) -> None:
+        it.answer("pa", right, protocol=protocol("get_part"))
+        if serves_content:
+            it.answer("pa", nothing)
+        it.answer("pb", right)
+        offer = dataclasses.replace(large(), parts=(content_id(DATA),))
+        it.exchange.receive_offer("pa", decode(ProposalOffer, encode(offer)))
         await eventually(lambda: it.whole)
-        assert it.whole == [("pa", DATA)]
-        assert it.outcomes() == {"fetched": 4}
-        assert "pb" not in it.asked
-
-    @pytest.mark.parametrize("how", [lambda part: encode(Part(part[1:])), lambda part: part])
-    async def test_a_peer_that_serves_wrong_parts_is_banned(self, it: Exchange, how: Callable[[bytes], bytes]) -> None:
-        self.add(it, "pa", serves_content=False, how=how)
-        it.exchange.receive_offer("pa", large())
-        await eventually(lambda: it.outcomes() == {"wrong": 4, "refused": 4})
-        with pytest.raises(HashMismatch):
-            it.exchange.receive_offer("pa", large())
-
-    async def test_parts_of_known_batches_are_served_to_them(self, it: Exchange) -> None:
-        it.answer("pa", right)
-        it.exchange.receive_offer("pa", large())
-        await eventually(lambda: it.whole)
-        for part, data in PARTS.items():
-            assert await it.ask(GET_PART, GetPart(WORLD, part)) == encode(Part(data))
-        assert it.outcomes()["served"] == len(PARTS)
-        for question, code in ((GetPart("mars", "a" * 64), "wrong_world"), (GetPart(WORLD, "a" * 64), "not_found")):
-            with pytest.raises(RequestFailed) as caught:
-                await it.ask(GET_PART, question)
-            assert caught.value.remote_code == code
+        assert (it.whole, it.asked) == ([("pb", DATA)], ["pa", "pb"] if serves_content else ["pb"])
 
 
 @pytest.fixture
@@ -285,26 +251,25 @@ class TestOffersToNodes:
         expected = {"invalid_signature": 1, "hash_mismatch": 1, "malformed_encoding": 1, "too_large": 1}
         node = world.nodes["v0"]
         await eventually(lambda: refused(node, "offer") == expected, what="all refusals")
-        assert node.node.metrics.total("agentworld_parts_total") == 0
+        assert node.node.metrics.total(BATCHES) == 0
         stranger = world.hub.network("stranger")
         await stranger.start()
         for one in world.nodes.values():
             one.network._peers |= {"stranger"}
         await stranger.publish(OFFERS, encode(offer))
         await eventually(lambda: refused(node, "offer") == {**expected, "unauthorized": 1})
-        assert node.node.metrics.total("agentworld_parts_total") == 0
+        assert node.node.metrics.total(BATCHES) == 0
         await network.publish(OFFERS, encode(offer))
-        await eventually(lambda: node.node.metrics.total("agentworld_parts_total"), what="the right one is fetched")
+        await eventually(lambda: node.node.metrics.total(BATCHES), what="the right one is fetched")
         await network.stop()
         await stranger.stop()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("gives", ["parts", "nothing"])
-async def test_a_proposer_that_serves_no_whole_batches_fails_at_most_its_own_rounds(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gives: str
+async def test_a_proposer_that_serves_no_batches_fails_at_most_its_own_rounds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The validators propose in turn. Nodes of earlier releases serve batches only in parts."""
+    """The validators propose in turn."""
     monkeypatch.setattr(offers_module, "MAX_FULL_PROPOSAL_BYTES", 1024)
     leaseless = dataclasses.replace(PARAMETERS, leaseless=True)
     async with memory_world(Material(tmp_path, parameters=leaseless)) as world:
@@ -312,11 +277,9 @@ async def test_a_proposer_that_serves_no_whole_batches_fails_at_most_its_own_rou
         odd.node.content.read_proposal_batch = lambda _content_id: None
         odd.network.serve(GET_BATCH, refusing)
         odd.node.validator._offers.outlines.create_message = lambda _body: (topic("aurora", "consensus.outline"), b"")
-        if gives == "nothing":
-            odd.network.serve(GET_PART, refusing)
         builder = agent("builder")
         await world.commit("v0", [builder.act("agent.register", {"position": [0, 0]})])
         for number in range(8):
             await world.commit("v0", [builder.act("object.create", {"object_id": f"o{number}", "data": bytes(5000)})])
         blocks = [odd.node.ledger.block(height) for height in range(1, 9)]
-        assert [block.height for block in blocks if block and block.attempt] == ([] if gives == "parts" else [3, 7])
+        assert [block.height for block in blocks if block and block.attempt] == [3, 7]

@@ -13,6 +13,7 @@ import pytest
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.submit import submit_all
+from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
 from agentworld_core.ledger import pacing
@@ -24,7 +25,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_admission
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
-from tests.unit.node.consensus.test_validator import shorten_timeouts
+from tests.unit.node.consensus.test_validator import refused, shorten_timeouts
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
 from tests.unit.node.running import MemoryWorld, get, memory_world
 from tests.waiting import eventually
@@ -146,21 +147,34 @@ async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(
         assert [entry.action for entry in follower.mempool] == [other]
 
 
-async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignored(tmp_path: Path) -> None:
+async def publish_notice(world: MemoryWorld, author_id: str, omission: Omission) -> None:
+    """Publish a notice for the gateway's last block, and wait until the gateway has handled it."""
+    gateway, name, heard = world.nodes["g0"].node, topic(WORLD, "consensus.omissions"), []
+    gateway.network.subscribe(name, lambda peer_id, _payload: heard.append(peer_id) or True)
+    await world.nodes[author_id].network.publish(name, encode(Omissions(gateway.ledger.height, (omission,))))
+    await eventually(lambda: heard)
+
+
+async def test_the_notice_of_one_proposer_does_not_drop_an_action(tmp_path: Path) -> None:
     async with costly_world(tmp_path) as (world, ada, _):
         gateway, action = world.nodes["g0"].node, ada.act("job.run", {})
+        # The action is only on this node, so that no block includes it.
+        gateway.mempool.add(action, now_ms=monotonic_ms(), accepted_at_ms=unix_ms())
         proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
-        other_id = next(name for name in world.material.validators if name != proposer_id)
-        gateway.mempool.add(action)  # only on this node, so that no block includes it
-        notice = encode(Omissions(gateway.ledger.height, (Omission(action.action_id, None, True),)))
-        heard: list[str] = []
-        name = topic(WORLD, "consensus.omissions")
-        gateway.network.subscribe(name, lambda peer_id, _payload: heard.append(peer_id) or True)
-        await world.nodes[other_id].network.publish(name, notice)
-        await eventually(lambda: heard)
+        await publish_notice(world, proposer_id, Omission(action.action_id, None, True))
         assert action.action_id in gateway.mempool
-        await world.nodes[proposer_id].network.publish(name, notice)
-        await eventually(lambda: action.action_id not in gateway.mempool)
+        assert (gateway.omissions.action_problem, gateway.executor.beat.is_postponed) == ("", False)
+        assert refused(world.nodes["g0"], "omissions") == {"invalid_field": 1}
+
+
+async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignored(tmp_path: Path) -> None:
+    async with costly_world(tmp_path, beat_ms=3_600_000) as (world, _, _):
+        gateway, omission = world.nodes["g0"].node, Omission(None, "clock", True)
+        proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
+        await publish_notice(world, next(name for name in world.material.validators if name != proposer_id), omission)
+        assert not gateway.executor.beat.is_postponed
+        await publish_notice(world, proposer_id, omission)
+        assert f"in module clock on validator {proposer_id}" in gateway.omissions.beat_problem
 
 
 async def test_a_malformed_dispute_and_a_notice_from_a_gateway_are_refused(tmp_path: Path) -> None:

@@ -14,12 +14,14 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts
 from agentworld_core.consensus.height import draft_vote
+from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.ids import topic
 from agentworld_core.messages import PREVOTE, ProposalBody, Round, Vote, WorldHeadAnnounce
 from agentworld_core.signing import sign
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus import validator as validator_module
 from agentworld_node.consensus.inbox import ConsensusMessage
+from agentworld_node.consensus.recovery import GET_VOTES, GRACE_MS
 from agentworld_node.consensus.validator import INPUTS_PER_YIELD
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
@@ -333,6 +335,22 @@ class TestKeys:
                 material.write_keys("v0")
                 await eventually(lambda: node.height == 1)
                 assert (await client.receipt(receipts[0]["action_id"]))["status"] == "committed"
+
+
+class TestVoteRecovery:
+    @pytest.mark.slow
+    async def test_a_member_that_does_not_serve_vote_reports_counts_as_silent(self, world: MemoryWorld) -> None:
+        await world.commit("v0", registrations(1)[1])
+        await world.nodes["v0"].stop()
+        handlers = world.nodes["v1"].network._server._handlers
+        serve_reports = handlers.pop(GET_VOTES)
+        (restarted,) = await world.start("v0")
+        recovery = restarted.node.engine.recovery
+        await eventually(lambda: recovery.peers_asked)
+        await asyncio.sleep(2 * GRACE_MS / 1000)
+        assert (recovery.state, recovery.missing) == (RecoveryState.WAITING, ("v1", "v3"))
+        handlers[GET_VOTES] = serve_reports
+        await eventually(lambda: recovery.state is RecoveryState.DONE)
 
 
 class TestTime:

@@ -80,11 +80,13 @@ async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_u
         assert [action.actor_id for action in next_batch(validator)].count("eve") == flood_turns
 
 
-async def test_signing_keys_take_turns_if_a_gateway_announces_no_origins(tmp_path: Path) -> None:
+async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(tmp_path: Path) -> None:
     async with rig(tmp_path) as it:
         it.mempool.batch_limits = BatchLimits(max_actions=8)
         it.gateway()
-        await send(await it.peer("peer-old"), *[register(f"f{number}", key="flooder") for number in range(20)], LIGHT)
+        peer = await it.peer("peer-a")
+        await send(peer, *FLOOD[:20])
+        await send(peer, LIGHT)
         await eventually(lambda: len(it.mempool) == 21)
         assert LIGHT in next_batch(it)[:2]
 

@@ -16,8 +16,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch, TooLarge
 from agentworld_core.ids import protocol, topic
 from agentworld_core.membership.directory import EXPIRED, DirectoryChanges, key_entry, next_directory, revoked_key
-from agentworld_core.membership.revocation import RevocationSet
-from agentworld_core.messages import Directory, Revocation, Revocations
+from agentworld_core.messages import Directory, Revocation
 from agentworld_core.set_reconciliation import CELL_BYTES, CompareSet, SetDifference, decode_sketch, unpack_integers
 from agentworld_node.ledger.records import REVOCATION
 from agentworld_node.membership import service as membership_module
@@ -33,7 +32,6 @@ from tests.waiting import eventually
 
 DIRECTORIES = topic("aurora", "membership")
 COMPARE = protocol("compare_revocations")
-GET_ALL = protocol("get_revocations")
 REVOCATIONS = topic("aurora", "membership.revoke")
 FIRST = Chain().genesis.directory
 NEXT = successor(FIRST, DirectoryChanges())
@@ -388,21 +386,14 @@ class TestRevocations:
             assert it.keyring.revocations.key_ids == {own.key_id}
             assert it.refused("compare_revocations") == {"key_revoked": 1}
 
-    async def test_nodes_without_sketch_support_exchange_whole_sets(self, tmp_path: Path) -> None:
+    async def test_a_peer_that_does_not_compare_sets_is_not_in_sync(self, tmp_path: Path) -> None:
+        async def report_equal_sets(_peer: str, _digest: bytes) -> bytes:
+            return b""
+
         async with rig(tmp_path) as it:
-            role, older = it.membership(), await it.peer("peer-older")
-            held = Revocations("aurora", (statement(LEAKED, "gov"),))
-
-            async def serve(_peer: str, digest: bytes) -> bytes:
-                return b"" if digest == RevocationSet(held.statements).hash.encode() else encode(held)
-
-            older.serve(GET_ALL, serve)
-            assert await role.exchange.reconcile("peer-older") == SetComparison(in_sync=False, missing=1, merged=1)
-            assert it.keyring.revocations.key_ids == {LEAKED}
-            assert await role.exchange.reconcile("peer-older") == SetComparison(in_sync=True)
-
-            assert await older.request(ME, GET_ALL, it.keyring.revocations.hash.encode(), timeout=PATIENCE) == b""
-            assert decode(Revocations, await older.request(ME, GET_ALL, b"0" * 64, timeout=PATIENCE)) == held
+            role, peer = it.membership(), await it.peer("peer-a")
+            peer.serve(protocol("get_revocations"), report_equal_sets)
+            assert await role.exchange.reconcile("peer-a") is None
 
     async def test_a_compare_request_returns_the_difference_unless_the_sets_are_equal(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:

@@ -309,7 +309,6 @@ async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
 @pytest.mark.slow
 async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
-    # Simulate the first release, which has the blocks but cannot serve their events.
     del first.network._server._handlers[GET_CONTENT]
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
     ledger = gateway.node.ledger

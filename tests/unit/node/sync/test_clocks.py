@@ -133,7 +133,7 @@ async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(
 @pytest.mark.slow
 async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(world: MemoryWorld) -> None:
     async def refuse(_peer_id: str, _question: bytes) -> bytes:
-        raise NotAvailable("version 0.1.0 does not serve this request")
+        raise NotAvailable("this node is starting")
 
     async def answer_nonsense(_peer_id: str, _question: bytes) -> bytes:
         return b"noon"

@@ -19,9 +19,10 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.signing import add_signature, unsigned
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.ledger.data_dir import VOTES
+from agentworld_node.membership.draft_exchange import FOUNDING
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync import genesis_check, peer_discovery
-from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
+from agentworld_node.sync.genesis_check import GenesisCheck
 from agentworld_supervisor.genesis_replacement import set_aside_genesis_data
 from tests.memory_network import MemoryHub
 from tests.unit.control.founders import Founders
@@ -69,25 +70,23 @@ async def test_a_genesis_mismatch_is_reported_and_repaired(
     assert (data / "world.sqlite").exists()
 
 
-@pytest.mark.parametrize(("signers", "is_refused"), [(("ada", "bo", "cy"), False), (("bo", "cy", "di"), True)])
-async def test_a_node_of_the_previous_release_is_checked_by_its_whole_genesis(
-    tmp_path: Path, signers: tuple[str, ...], is_refused: bool
-) -> None:
+async def test_a_peer_that_is_still_founding_the_world_is_neither_confirmed_nor_refused(tmp_path: Path) -> None:
     founders, hub = Founders(tmp_path), MemoryHub()
     genesis = founders.complete("ada", "bo", "cy").document
-    own, older = hub.network(peer_id("own")), hub.network(genesis.directory.members[1].peer_id)
+    own, founder = hub.network(peer_id("own")), hub.network(genesis.directory.members[1].peer_id)
 
     async def serve_founding(_peer_id: str, _question: bytes) -> bytes:
-        return Draft(document=founders.complete(*signers).document).encode()
+        return Draft(document=genesis).encode()
 
-    older.serve(FOUNDING, serve_founding)
-    own.set_peers([Peer(older.peer_id)])
-    for network in (older, own):
+    founder.serve(FOUNDING, serve_founding)
+    own.set_peers([Peer(founder.peer_id)])
+    for network in (founder, own):
         await network.start()
-    check = GenesisCheck(genesis, genesis_hash(genesis), own, on_result=lambda *_: None)
-    await check.compare(older.peer_id, is_known=True)
-    assert check.refused() == ([older.peer_id] if is_refused else [])
-    for network in (older, own):
+    results = []
+    check = GenesisCheck(genesis, genesis_hash(genesis), own, on_result=lambda *result: results.append(result))
+    await check.compare(founder.peer_id, is_known=True)
+    assert (results, check.refused()) == ([], [])
+    for network in (founder, own):
         await network.stop()
 
 

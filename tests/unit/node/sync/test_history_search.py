@@ -83,7 +83,7 @@ async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, 
 
 async def test_without_a_trusted_index_the_blocks_are_fetched_in_batches(pair: Pair, alone: MemoryWorld) -> None:
     for name in (FIND_BLOCKS, GET_ACTIVITY):
-        del pair.validator.network._server._handlers[name]  # as in 0.4.0
+        del pair.validator.network._server._handlers[name]
     stranger = alone.hub.network("stranger")
     stranger.serve(FIND_BLOCKS, AsyncMock(return_value=encode(FoundBlocks(10, ()))))
     stranger.set_peers([Peer(peer_id("g0"))])

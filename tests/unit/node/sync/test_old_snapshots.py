@@ -47,8 +47,8 @@ async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone: Memory
         assert await starts(running, 5, 11, 17, 1000) == [0, 6, 12, 18]
     async with gateway.client() as client:
         assert await client.snapshot_before(11) == 6
-    validator.network.serve(FIND_SNAPSHOT, mock.AsyncMock(side_effect=NotFound("no answer, as in an earlier release")))
-    assert await starts(gateway, 5, 11, 17) == [0, 6, 12]
+    validator.network.serve(FIND_SNAPSHOT, mock.AsyncMock(side_effect=NotFound("no answer")))
+    assert await starts(gateway, 5, 11, 17) == [0, 0, 0], "no snapshot is assumed on a silent peer"
 
 
 @pytest.mark.usefixtures("validator")

@@ -1,4 +1,4 @@
-"""A network that behaves like a released node: it speaks libp2p, and neither dials nor accepts TLS streams."""
+"""A network that speaks only libp2p: it neither dials nor accepts TLS streams."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from agentworld_node.network.interface import PeerUnavailable
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 
 
-class OlderNetwork(TlsNetwork):
+class Libp2pOnlyNetwork(TlsNetwork):
     def __init__(self, config: NetworkConfig, **options: Any):
         super().__init__(config, **options | {"libp2p": lambda: True})
 
