@@ -310,8 +310,8 @@ class _MembershipReconciler:
         if refusal is not None and refusal.error.reason == FORKED:
             return True
         scheduled = [status.pending for status in self._observation.statuses.values() if status.pending is not None]
-        known_hashes = () if pending is None else ("", directory_hash(pending))
-        return any(item.epoch > current.epoch and item.hash not in known_hashes for item in scheduled)
+        known_hash = None if pending is None else directory_hash(pending)
+        return any(item.epoch > current.epoch and item.hash != known_hash for item in scheduled)
 
     def _is_obsolete(self, draft: Draft) -> bool:
         """Return whether a draft revokes or trusts a key that only earlier directories list as revoked."""

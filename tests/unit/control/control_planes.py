@@ -18,7 +18,7 @@ from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.signature_collector import create_genesis
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
-from agentworld_core.membership.directory import find_member, key_entry
+from agentworld_core.membership.directory import directory_hash, find_member, key_entry
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import Directory, KeyEntry, Revocation
 from agentworld_core.planning.membership import keys_in_use
@@ -217,7 +217,7 @@ class InMemory(ControlPlane):
             peer_id=self._identity(node),
             sync_state=LAGGING if node in self.behind else IN_SYNC,
             directory=Epoch(epoch=1 if node in self.at_genesis else current.epoch),
-            pending=None if announced is None else Epoch(epoch=announced.epoch),
+            pending=None if announced is None else Epoch(epoch=announced.epoch, hash=directory_hash(announced)),
             revoked=tuple(sorted(self.revoked(node))),
             voting=bool(usable),
             active_key_id=active if active in usable else next(reversed(usable), ""),

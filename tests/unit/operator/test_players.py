@@ -101,7 +101,7 @@ async def test_the_cluster_and_other_issuers_each_get_their_keys_or_their_route(
     await harness.settle()
     players = policy_of(harness).players
     assert [bool(players.key_set_of(url)) for url in urls] == [False, True, False]
-    assert players.issuer_keys == "", "a node of 0.3.0 would trust the cluster's keys for the first issuer"
+    assert players.issuer_keys == "", "the cluster's keys must not be trusted for the first issuer"
     assert ClusterIssuer().key_set_of(CLUSTER, players) == players.key_set_of(CLUSTER)
     assert (players.ca_bundle.strip(), condition(harness)) == (authority.pem.strip(), APPLIED)
     assert harness.kube.read("World", "aurora")["status"]["access"]["players"]["issuers"] == urls

@@ -268,7 +268,7 @@ async def test_unchecked_bucket_stays_visible_and_names_the_setting(
     listings: Listings, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await start_without_reaching_the_bucket(listings)
-    harness.nodes.bucket_ms = harness.now_ms  # nodes of an older release complete the backup, but do not check
+    harness.nodes.bucket_ms = harness.now_ms  # the nodes have completed the backup, but have not listed the bucket
     await harness.settle()
     count = listings.count
     await wait(harness, 40)

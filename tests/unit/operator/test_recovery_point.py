@@ -32,7 +32,7 @@ async def test_default_follows_from_the_genesis_and_a_change_restarts_no_pod(
     harness.apply("World", "aurora", backup={"recoveryPoint": "90s"})
     await harness.settle()
     assert pod_uids(harness) == pods
-    assert "recoveryPoint" not in harness.world["storage"], "nodes of 0.3.0 ignore the setting"
+    assert "recoveryPoint" not in harness.world["storage"], "no node has reported the setting yet"
     harness.nodes.recovery_point_ms = applied_ms(harness)
     await harness.settle()
     assert harness.world["storage"]["recoveryPoint"] == "1m30s"

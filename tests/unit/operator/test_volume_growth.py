@@ -32,7 +32,7 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
         (GROWS, claim("10Gi"), NodeStatus(storage_used_percent=79), Growth()),
         (GROWS, claim("10Gi"), None, Growth()),  # The node is unreachable.
         (GROWS, claim("10Gi"), NEARLY_FULL, Growth(request="15360Mi")),
-        # Older nodes report no percentage.
+        # The node could not measure the percentage.
         (GROWS, claim("10Gi"), NodeStatus(storage_state="full"), Growth(request="15360Mi")),
         (GROWS, claim("30Gi"), NEARLY_FULL, Growth(request="40Gi")),  # The last step stops at maxSize.
         (GROWS, claim("40Gi"), NEARLY_FULL, Growth(blocker="40Gi")),

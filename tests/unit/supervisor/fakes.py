@@ -192,7 +192,7 @@ class FakePoller(StatusPoller):
             head=Head(height=10 * chain.current.epoch),
             sync_state=IN_SYNC if in_sync else LAGGING,
             directory=Epoch(epoch=chain.current.epoch),
-            pending=None if announced is None else Epoch(epoch=announced.epoch),
+            pending=None if announced is None else Epoch(epoch=announced.epoch, hash=directory_hash(announced)),
             revoked=tuple(sorted(revoked)),
             active_key_id="" if signer is None else signer.key_id,
             voting=signer is not None,

@@ -70,7 +70,7 @@ def test_all_changes_of_immutable_fields_are_reported_together(text_snapshot: Sn
 
 def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
     first, _ = apply(None, world(4))
-    edited = world(4, genesis={"parameters": {"gravity": 2}})
+    edited = world(4, genesis={"randomSeed": "2"})
 
     assert apply(first, edited, settled=False)[1][0].change == "configured"
     assert "genesis cannot be changed once" in complaints(first, edited)[0]
