@@ -114,7 +114,6 @@ class TownNodes(FakeNodes):
         return dataclasses.replace(
             status,
             world_id=WORLD,
-            version="stand-in",
             first_height=1,
             expected_peers=len(others),
             storage_state="ok",

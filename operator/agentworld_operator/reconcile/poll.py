@@ -23,7 +23,7 @@ from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.queue import release_worker
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.releases import FIRST_RELEASE, is_supported
+from agentworld_operator.reconcile.releases import is_supported
 from agentworld_operator.reconcile.scope import WorldScope
 
 log = logging.getLogger(__name__)
@@ -146,9 +146,9 @@ async def _request_status(client: GatewayClient) -> NodeStatus:
     try:
         document, _ = await client.signed_status()
     except InvalidSignature:
-        # The earliest builds neither sign their status nor name their release. They must be recognized all the same.
-        unsigned = NodeStatus.from_json({"version": FIRST_RELEASE} | await client.status())
-        if is_supported(unsigned.version) or not unsigned.node_id:
+        # The earliest builds do not sign their status, and must be recognized all the same.
+        unsigned = NodeStatus.from_json(await client.status())
+        if is_supported(unsigned.version):
             raise
         return unsigned
     return NodeStatus.from_json(document)

@@ -26,7 +26,7 @@ from agentworld_operator.plan.pods import image_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, UNSUPPORTED_RELEASE, Object, annotation
 
-FIRST_RELEASE, OLDEST_SUPPORTED_RELEASE = "0.1.0", "0.6.0"
+OLDEST_SUPPORTED_RELEASE = "0.6.0"
 
 TRANSITION_MS = 60_000
 """How long a pod may take to start or to terminate. After that it is stuck, and its node is assumed not to run."""
@@ -94,11 +94,9 @@ def _find_unsupported_release(scope: WorldScope, nodes: NodeObservation, pod: Ob
         return ""  # a restarted container may have pulled a newer image under the same tag
     status = scope.context.unsupported_nodes.get(state.uid)
     # The node of another world may have taken over the pod's address.
-    if status is None or status.world_id != scope.world.spec.world_id:
+    if status is None or status.genesis_hash != nodes.genesis_hash:
         return annotation(pod, UNSUPPORTED_RELEASE)
-    if status.genesis_hash not in ("", nodes.genesis_hash):
-        return annotation(pod, UNSUPPORTED_RELEASE)
-    return ".".join(map(str, _parse_release(status.version))) or FIRST_RELEASE
+    return ".".join(map(str, _parse_release(status.version))) or "unknown"
 
 
 def _may_run(state: PodState, *, now_ms: int) -> bool:

@@ -80,7 +80,7 @@ async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version
         assert harness.condition("World", "aurora", kind) == (status, REQUIRED)
     assert harness.condition("Validator", "aurora-0", "Ready") == ("Unknown", REQUIRED)
     assert harness.message("World", "aurora", "Degraded") == (
-        f"these pods run release {version or '0.1.0'}, which cannot be upgraded while it runs: {', '.join(PODS)}. No"
+        f"these pods run release {version or 'unknown'}, which cannot be upgraded while it runs: {', '.join(PODS)}. No"
         " pod is replaced or created. Set spec.hibernated to true, wait until the pods have stopped, and set it back"
         " to false. The World keeps its data"
     )
@@ -100,23 +100,25 @@ async def test_a_protected_world_is_recognized_on_its_internal_port() -> None:
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
 
 
-async def test_the_earliest_builds_are_recognized_without_a_signature_or_a_version(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    harness = await upgraded("0.1.0")
-    harness.nodes.unsigned, answer = PODS, harness.nodes.status
-
-    async def without_version(address: str) -> dict[str, Any]:
-        return {name: value for name, value in (await answer(address)).items() if name != "version"}
-
-    monkeypatch.setattr(harness.nodes, "status", without_version)
-    await harness.once()
-    assert "run release 0.1.0" in harness.message("World", "aurora", "Degraded")
-
-
 async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
     harness = await running(4)
     harness.nodes.unsigned = ["aurora-1"]
+    await harness.once()
+    assert harness.world["validators"]["summary"] == "3/4"
+    assert harness.condition("World", "aurora", "Degraded")[1] != REQUIRED
+
+
+async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_holds_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = await running(4)
+    answer = harness.nodes.status
+
+    async def with_stranger(address: str) -> dict[str, Any]:
+        status = await answer(address)
+        return status | {"version": "0.5.0", "genesis_hash": "0" * 64} if status["node_id"] == "aurora-1" else status
+
+    monkeypatch.setattr(harness.nodes, "status", with_stranger)
     await harness.once()
     assert harness.world["validators"]["summary"] == "3/4"
     assert harness.condition("World", "aurora", "Degraded")[1] != REQUIRED
