@@ -1,4 +1,4 @@
-"""Worlds that were stored by released versions, opened with the current code."""
+"""The data that releases have stored. The tests of this directory open it with the current code."""
 
 from __future__ import annotations
 
@@ -27,18 +27,16 @@ RELEASE_5 = Path(__file__).parent / "release-5"
 """The files of commit d09390d0, version 0.4.0, which added protocol version 6, bucket segments and studies."""
 RELEASE_6 = Path(__file__).parent / "release-6"
 """The files of commit bb75b01a, version 0.5.0, which added protocol version 7, owners and sparse snapshots."""
-RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6)
+RELEASE_7 = Path(__file__).parent / "release-7"
+"""The files of commit 5276d2dc, version 0.6.0, which added the index of events and rows, and Secrets of patches."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7)
 
 
 @dataclass(frozen=True)
 class ReleasedWorld:
-    """A released version's world, running on the current code.
-
-    ``folder`` is its data directory. ``stopped`` is an untouched copy of one node's data directory.
-    """
+    """A released version's world, running on the current code in the world directory ``folder``."""
 
     folder: Path
-    stopped: Path
     gateway: str
 
 
@@ -69,7 +67,7 @@ def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[R
     """Start a copy of the release's world with the current code."""
     folder = Path(shutil.copytree(stopped, tmp_path_factory.mktemp("relic") / "world", symlinks=True))
     with started(folder) as gateway:
-        yield ReleasedWorld(folder, stopped / "nodes" / "relic-0" / "data", gateway)
+        yield ReleasedWorld(folder, gateway)
 
 
 @contextlib.contextmanager

@@ -10,9 +10,15 @@ import sqlite3
 from pathlib import Path
 
 import pytest
+import yaml
 
+from agentworld_client import keys
+from agentworld_client.agent import connect
 from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.inspector import Inspector
 from agentworld_client.audit.verifier import Verifier
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.manifests.resources import without_retired_fields
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_node.alerts.queue import OPEN_ALERTS_NOTE, AlertQueue
@@ -22,7 +28,19 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
 from tests.archives import extract
-from tests.compat.conftest import RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, ReleasedWorld
+from tests.compat.conftest import (
+    RELEASE,
+    RELEASE_2,
+    RELEASE_3,
+    RELEASE_4,
+    RELEASE_5,
+    RELEASE_6,
+    RELEASE_7,
+    RELEASES,
+    ReleasedWorld,
+    started,
+)
+from tests.unit.cli.test_cli import invoke
 from tests.unit.node.maintenance.data_dirs import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -34,6 +52,7 @@ STATE_ROOTS = {
     RELEASE_4: "e43e7bcee50d80bca6c39764721be29232c74a8716e48040edec7880c91dedf3",
     RELEASE_5: "108483a082d8ece8909a91f73f0c45cac6cfcea7f4aa0b690ee9ad40673b77ae",
     RELEASE_6: "c569cc2923a0c1de610596081b9a3deab33ac0e1450ad01f09355e04ced13b55",
+    RELEASE_7: "3aa1a52afa94c05270388649599204ea00f05aece80f0d8c56157dadacea0344",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -83,8 +102,10 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
         (RELEASE_5 / "rules.tar.xz", "abd321f794477f3324a0901cfc8c2c0ff7160eba7d50461d5358d44c76f87a07"),
         (RELEASE_6 / "denied.tar", "a1c59fb95461edd819170c90593b6f89f67840e6526c5908d8c73969b39a9bef"),
         (RELEASE_6 / "rules.tar.xz", "301ea5de9056152a9ce153eb6c3800e0ec231a847578cf5a08a98547b5409bde"),
+        (RELEASE_7 / "denied.tar", "4d183f4f995eefdd991468d4562dfbf58b754503c848dd82b45c8b336fbfee66"),
+        (RELEASE_7 / "rules.tar.xz", "30e64a7f326c022d6f8b96dd0606511869021810ba30d1bb86c2b704d6ce3e3a"),
     ],
-    ids=[f"{version}-{kind}" for version in (3, 4, 5, 6, 7) for kind in ("webassembly", "python")],
+    ids=[f"release-{number}-{kind}" for number in range(2, 8) for kind in ("webassembly", "python")],
 )
 async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     archive: Path, state_root: str, tmp_path: Path
@@ -99,7 +120,7 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     source.close()
 
 
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
 async def test_released_archive_is_read_through_its_index(
     recording: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -111,9 +132,10 @@ async def test_released_archive_is_read_through_its_index(
     assert "ignoring" not in caplog.text
 
 
-def test_node_config_has_no_fields_unknown_to_released_nodes(stopped: Path) -> None:
-    """A World may use an older image, which rejects unknown fields. New fields therefore belong in NodeSettings."""
-    released = json.loads((stopped / "nodes" / "relic-0" / "config.json").read_text())
+def test_node_config_has_no_fields_unknown_to_the_previous_release(tmp_path: Path) -> None:
+    """The operator writes this file for the pods of a World that it has yet to upgrade. They reject unknown fields."""
+    extract(RELEASES[-1] / "world.tar.xz", tmp_path)
+    released = json.loads((tmp_path / "world/nodes/relic-0/config.json").read_text())
     written = NodeConfig(world_id="relic", node_id="relic-0").to_dict()
     assert written.keys() <= released.keys()
     assert written["lease"].keys() <= released["lease"].keys()
@@ -125,11 +147,38 @@ async def test_released_archive_can_be_imported(release: Path, tmp_path: Path) -
     assert (await asyncio.to_thread(check, tmp_path / "data")).is_intact
 
 
-def test_restarted_world_keeps_its_released_blocks(release: Path, relic: ReleasedWorld) -> None:
-    """The client program in test_programs.py checks that the world also accepts new actions."""
-    source = DataDirSource(relic.folder / "nodes" / "relic-0" / "data")
-    assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
-    source.close()
+async def test_restarted_world_serves_its_history_and_continues_it(release: Path, relic: ReleasedWorld) -> None:
+    async with connect(relic.gateway, agent="ada", key=keys.load(relic.folder / "ada.pem")) as ada:
+        height = (await ada.act("agent.move", to=[2, 9])).height
+    async with GatewayClient(relic.gateway) as client:
+        assert (await client.block(10)).block.state_root == STATE_ROOTS[release]
+        inspector = await Inspector.open(client)
+        assert (await inspector.state("object/lamp"))["value"]["data"] == {"lit": True}
+        assert (await inspector.state("agent/ada"))["value"]["position"] == [2, 9]
+        report = await Verifier(await client.genesis(), replay=True).verify(client, up_to=height)
+    assert report.height == height > 10
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["inspect block 5", "inspect agent ada", "inspect object lamp --height 6", "inspect snapshot 8", "diff 1 8 --all"],
+)
+def test_commands_read_the_past_of_a_restarted_world(relic: ReleasedWorld, command: str) -> None:
+    result = invoke(*command.split(), "--source", relic.gateway)
+    assert result.exit_code == 0, result.output
+
+
+@pytest.mark.slow
+def test_restarted_world_accepts_its_manifests_without_the_retired_fields(tmp_path: Path) -> None:
+    """Among them is ``genesis.parameters``, and a genesis is immutable."""
+    extract(RELEASE_7 / "world.tar.xz", tmp_path)
+    stored = json.loads((tmp_path / "world/world.json").read_text())
+    edited = [without_retired_fields(manifest) for manifest in stored]
+    assert edited != stored
+    (tmp_path / "world.yaml").write_text(yaml.safe_dump_all(edited))
+    with started(tmp_path / "world"):
+        result = invoke("apply", "-f", tmp_path / "world.yaml", "--data", tmp_path / "world", "--wait")
+    assert result.exit_code == 0, result.output
 
 
 def test_released_alert_queue_keeps_the_newest_alert_per_subject(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ import pytest
 
 from agentworld.experiments import batch_run
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6
-from tests.compat.surface import ROOT
+from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7
+from tests.readme import ROOT
 
 
 @pytest.fixture
@@ -26,7 +26,9 @@ def results(recording: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     sys.modules.pop("kept_model", None)
 
 
-@pytest.mark.parametrize("recording", [RELEASE_4, RELEASE_5, RELEASE_6], ids=["0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize(
+    "recording", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7], ids=["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
+)
 def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None:
     stocks = [row["stock"] for row in json.loads(Path("rows.json").read_text())]
     batch_run(lambda seed: {"stock": 99}, {}, results=results)
@@ -49,8 +51,9 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
         ),
         (RELEASE_5, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
         (RELEASE_6, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
+        (RELEASE_7, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
     ],
-    ids=["0.3.0", "0.4.0", "0.5.0"],
+    ids=["0.3.0", "0.4.0", "0.5.0", "0.6.0"],
 )
 def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(
     results: Path, messages: list[str], capsys: pytest.CaptureFixture

@@ -15,7 +15,7 @@ import pytest
 
 from agentworld.studies import StudyDiffers, StudyStopped
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_5, RELEASE_6
+from tests.compat.conftest import RELEASE_5, RELEASE_6, RELEASE_7
 from tests.readme import ROOT
 
 
@@ -34,7 +34,7 @@ def test_a_released_study_reruns_to_its_state_root_unless_an_answer_was_edited(t
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
 def test_released_studies_rerun_and_resume_without_asking_again(recording, tmp_path):
     extract(recording / "studies.tar.xz", tmp_path)
     script = runpy.run_path(str(tmp_path / "dice_study.py"))

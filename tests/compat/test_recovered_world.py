@@ -1,4 +1,4 @@
-"""A world of 0.5.0 keeps its raised fuel limit, its dead letters, and the backup that it has taken over.
+"""A world from 0.5.0 on keeps its raised fuel limit, its dead letters, and the backup that it has taken over.
 
 ``make-recovered-world`` has recorded it. Its bucket has two owners, a refused drill, and only some of the snapshots.
 """
@@ -20,7 +20,7 @@ from agentworld_core.planning.node_config import Instance
 from agentworld_supervisor.instance import renew_record
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_6, started
+from tests.compat.conftest import RELEASE_6, RELEASE_7, started
 from tests.compat.test_buckets import head_of
 from tests.integration.buckets import serving
 from tests.integration.worlds import run_cli
@@ -29,10 +29,10 @@ from tests.waiting import until
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def manifest(tmp_path):
+@pytest.fixture(params=[RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
+def manifest(request, tmp_path):
     """Unpack the recording, serve its bucket on a free port, and yield the manifest that names that port."""
-    extract(RELEASE_6 / "recovered.tar.xz", tmp_path)
+    extract(request.param / "recovered.tar.xz", tmp_path)
     port, path = free_port(), tmp_path / "manifests/world.yaml"
     path.write_text(re.sub(r'(endpoint: "http://127\.0\.0\.1):\d+', rf"\1:{port}", path.read_text()))
     with serving(tmp_path, port):

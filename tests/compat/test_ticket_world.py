@@ -22,10 +22,10 @@ from agentworld_node.maintenance.check import check
 from agentworld_sandbox import WasmSandbox
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, started
+from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, started
 from tests.integration.buckets import SECRET, serving
 
-PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7}
+PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7}
 
 
 @pytest.fixture(params=PROTOCOL_VERSIONS, ids=lambda directory: directory.name)
@@ -124,7 +124,7 @@ def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any],
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
 async def test_pruned_blocks_are_served_from_the_bucket(recorded: dict[str, Any], unpacked: Path) -> None:
     port, world, manifest = free_port(), unpacked / "world", unpacked / "manifests/pruning.yaml"
     data = world / "nodes/pond-0/data"

@@ -1,0 +1,58 @@
+"""The index of events and rows in a data directory of 0.6.0 is used as it is, and answers like a scan."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.events import EventFilter
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.search_keys import search_keys
+from agentworld_node.ledger.data_dir import read_world
+from agentworld_node.ledger.offline import DataDirSource
+from tests.archives import extract
+from tests.compat.conftest import RELEASE_7, started
+from tests.history_questions import ask_random_questions, read_everything
+
+NAMES = {
+    "kinds": ["pond.caught", "pond.*", "agent.moved", "agent.registered"],
+    "agent": ["ada", "bob", "cy"],
+    "row": ["catches/", "catches/ada", "catches/cy"],
+}
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Path:
+    extract(RELEASE_7 / "tickets.tar.xz", tmp_path)
+    return tmp_path / "world"
+
+
+async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_scan_finds(world: Path) -> None:
+    with closing(DataDirSource(world)) as source:
+        history = await read_everything(source)
+    end = len(history.times)
+    questions = [
+        (EventFilter(kinds=("pond.caught",)), lambda fact: fact.name == "pond.caught"),
+        (EventFilter(agent="cy"), lambda fact: "cy" in fact.agents),
+        (EventFilter(row="catches/bob"), lambda fact: "catches/bob" in fact.rows),
+    ]
+    with closing(read_world(world / "nodes/pond-0/data")) as database:
+        assert database.unindexed_heights(1, end, limit=end) == []
+        for wanted, matches in questions:
+            scanned = {fact.height for fact in history.facts if matches(fact)}
+            listed = set(database.heights_with(search_keys(wanted), 1, end, limit=end))
+            assert set() < scanned <= listed
+            assert len(listed) < 10 < end // 10  # the index may list a block without a match
+
+
+@pytest.mark.slow
+async def test_the_directory_and_its_restarted_node_answer_like_a_scan(world: Path) -> None:
+    with closing(DataDirSource(world)) as source:
+        history = await read_everything(source)
+        heights = range(len(history.times))
+        assert (await ask_random_questions(0, history, {source: heights}, NAMES, count=30))["complete"]
+    with started(world) as gateway:
+        async with GatewayClient(gateway, token=(world / "tokens/team").read_text().strip()) as client:
+            assert (await ask_random_questions(0, history, {client: heights}, NAMES, count=30))["complete"]
