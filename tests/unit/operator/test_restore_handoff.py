@@ -64,7 +64,7 @@ async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_on
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     told = json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"])
-    assert (told["restored"], told["objectStore"]) == (restore, new)
+    assert (told["restored"], told["storage"]["objectStore"]) == (restore, new)
 
 
 @pytest.mark.slow

@@ -173,7 +173,7 @@ async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
     mounted = data_of(harness.kube.read("Secret", "aurora-sinks"))
     assert mounted == {"s3_accessKeyId": b"id", "s3_secretAccessKey": b"key"}
     settings = harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"]
-    assert json.loads(settings)["objectStore"] == store
+    assert json.loads(settings)["storage"]["objectStore"] == store
     rules = harness.kube.read("NetworkPolicy", "aurora-validators")["spec"]["egress"]
     assert {"ports": tcp(9000)} in rules
     status = harness.kube.read("World", "aurora")["status"]["storage"]

@@ -54,9 +54,9 @@ async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path, text_sna
         assert [notice for notice in notices if key_id in notice] == text_snapshot
 
 
-@pytest.mark.parametrize(("rules", "told"), [({"rules": 1}, True), ({}, False)], ids=["older", "new"])
-async def test_missing_libp2p_is_an_error_if_requested_and_a_notice_for_an_older_world(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int], told: bool
+@pytest.mark.parametrize("rules", [{"rules": 1}, {}], ids=["older", "new"])
+async def test_missing_libp2p_is_an_error_only_if_requested(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int]
 ) -> None:
     await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
     monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
@@ -65,7 +65,7 @@ async def test_missing_libp2p_is_an_error_if_requested_and_a_notice_for_an_older
         given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).manifests
         return " ".join(Supervisor(tmp_path, port=0).apply(given, dry_run=True).notices)
 
-    assert ("--no-deps libp2p==" in notices()) is told
+    assert "libp2p" not in notices()
     assert "libp2p" not in notices(libp2p=False)
     with pytest.raises(RefusedManifests, match=r"spec.network.libp2p: libp2p is not installed.*--no-deps libp2p=="):
         notices(libp2p=True)
