@@ -336,9 +336,9 @@ def test_the_history_has_native_tool_calls_and_no_empty_message(study, tmp_path)
     assert remembered == [call, f"I roll.\n{call}", "(no answer)"]
 
 
-def test_the_command_line_takes_any_long_timeout(study, recorded, capsys):
-    study.main(arguments=["resume", str(recorded), "--url", "http://127.0.0.1:1/v1", "--timeout", "86400"])
-    assert "state root" in capsys.readouterr().out
+def test_the_command_line_refuses_a_timeout_above_an_hour(study, recorded):
+    with pytest.raises(SystemExit, match="at most 3600 s"):
+        study.main(arguments=["resume", str(recorded), "--url", "http://127.0.0.1:1/v1", "--timeout", "86400"])
 
 
 def test_the_prompt_does_not_advise_a_tool_that_is_not_offered(recorded):
