@@ -27,7 +27,7 @@ VOTE, PROPOSAL = "vote", "proposal"
 _COMPLETE, _INCOMPLETE = "complete", "incomplete"
 """The kinds of the rows that record whether this database holds everything that the validator has signed.
 
-These rows have height 0, so older releases ignore them.
+These rows have height 0, which no vote has.
 """
 
 _WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24  # header sizes in SQLite's WAL format, in bytes

@@ -62,7 +62,7 @@ EXAMINED, EXAMINED_FIRST, EXAMINED_LAST = "examined", "examined_first", "examine
 """Keys in the ``facts`` table: the end of the first range of heights that ``KeptSnapshots`` has examined, and both ends
 of the second range."""
 _APPLICATION_ID = 0x61775732
-# Earlier releases with the same format do not create these tables or the trigger, and ignore the tables.
+# A stored database of the same format may lack these tables and the trigger.
 _ADDED_TABLES = (
     # Each blob of the kept snapshots, with the height of the latest one that has it. No manifest is shared, so every
     # kept snapshot has at least one row.
@@ -74,7 +74,7 @@ _ADDED_TABLES = (
     "CREATE TABLE IF NOT EXISTS kinds (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS agents (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS changes (height INTEGER PRIMARY KEY, marks BLOB NOT NULL)",
-    # A trigger also runs when an earlier release deletes a block. An entry that stayed could hide the events of another
+    # A trigger covers every statement that deletes a block. An entry that stayed could hide the events of another
     # block at that height.
     """CREATE TRIGGER IF NOT EXISTS unindexed AFTER DELETE ON blocks BEGIN
         DELETE FROM kinds WHERE height = OLD.height;

@@ -134,7 +134,7 @@ def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize("module", few_of(["agentworld_cli.commands.head", "agentworld_client.util.extras", "typer"]))
+@pytest.mark.parametrize("module", few_of(["agentworld_cli.commands.verify", "agentworld_client.util.extras", "typer"]))
 def test_ctrl_c_during_imports_exits_silently_with_130(module: str) -> None:
     press = f"""
 import sys
@@ -144,7 +144,7 @@ class Impatient:
         if name == {module!r}:
             raise KeyboardInterrupt
 sys.meta_path.insert(0, Impatient())
-sys.argv = ["agentworld", "head"]
+sys.argv = ["agentworld", "verify", "no-such.tar"]
 main()
 """
     result = python("-c", press)

@@ -17,7 +17,7 @@ revoked_keys stalled storage_full writer
 """
 COUNTERS = """
 actions_committed_total actions_expired_total actions_refused_total blocks_committed_total evidence_total
-http_malformed_total messages_refused_total own_votes_heard_total parts_total votes_signed_total
+http_malformed_total messages_refused_total own_votes_heard_total proposal_batches_total votes_signed_total
 """
 
 

@@ -127,7 +127,7 @@ async def test_refused_actions_are_committed_once_and_in_order_after_the_outage(
     assert duplicate["status"] == "committed"
     for refused in (over_socket["error"], over_http["error"]):
         assert (refused["code"], refused["reason"], refused["retryable"]) == ("not_available", "no_quorum", True)
-        assert refused["retry_after_ms"] > 0, "released clients retry only an error with a delay"
+        assert refused["retry_after_ms"] > 0, "clients retry only an error with a delay"
     assert not gateway.node.mempool
     async with gateway.client(patience=120) as client:
         submissions = asyncio.gather(*(client.submit([move], wait=True) for move in moves))
