@@ -88,7 +88,6 @@ def message_sections() -> dict[str, str]:
     if signed != SIGNERS.keys():
         raise SystemExit(f"hack/wirespec/routes.py: SIGNERS is out of date for {sorted(signed ^ SIGNERS.keys())}")
     return {
-        "numbers": ", ".join(f"{message.number} {_link(message.name)}" for message in _public_messages()) + "\n",
         "repeated fields": table(("Field", "Type", "Description"), _common_field_rows()),
         "messages": "\n".join(line for message in _public_messages() for line in _message_lines(message)),
     }
@@ -157,10 +156,6 @@ def _format_size(count: int) -> str:
         if count % unit_bytes == 0:
             return f"{count // unit_bytes} {unit}"
     return f"{count} bytes"
-
-
-def _link(name: str) -> str:
-    return f"[{name}](#{name})"
 
 
 def _common_field_rows() -> Iterator[tuple[str, str, str]]:
