@@ -9,6 +9,8 @@ from pathlib import Path
 
 import yaml
 
+from agentworld_core.world.modules.provenance import CURRENT_RELEASE
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -40,10 +42,14 @@ def test_the_manual_builds_the_image_tag_that_the_chart_pulls() -> None:
     tags = {
         (str(page.relative_to(ROOT)), tag)
         for page in pages
-        for tag in re.findall(r"(?:agent-world/[\w${}]+:|builtBy}'=)(\d+\.\d+\.\d+)", read(page))
+        for tag in re.findall(r"agent-world/[\w${}]+:(\d+\.\d+\.\d+)", read(page))
     }
     assert tags, "no page shows how to build the images"
     assert {(page, tag) for page, tag in tags if tag != VERSION} == set()
+
+
+def test_the_manual_waits_for_the_release_that_a_new_build_reports() -> None:
+    assert re.findall(r"builtBy}'=(\S+)", read("docs/operations/upgrades.md")) == [CURRENT_RELEASE]
 
 
 def test_the_changelog_starts_with_the_current_version() -> None:
