@@ -178,10 +178,10 @@ class PlayersSpec:
     #: Value that the claim aud must contain. Use a value that no other World or service accepts. Required with issuer.
     audience: Annotated[str, text(256)] = ""
     #: Claims that a token must have, such as groups: players. A claim matches if it equals the value, or is a list that
-    #: contains it. One * in a value matches any text, and a dot in a name selects a nested claim. Required with issuer.
+    #: contains it. One * in a value matches any text, and a dot in a name selects a nested claim. The claims email
+    #: and phone_number count only if the token marks them as verified. Required with issuer.
     claims: Annotated[Mapping[str, str], string_map(512)] = dataclasses.field(default_factory=dict)
-    #: Issuers whose tokens are accepted, instead of issuer or in addition to it. For these, the claims email and
-    #: phone_number count only if the token marks them as verified.
+    #: Issuers whose tokens are accepted, instead of issuer or in addition to it.
     issuers: Annotated[tuple[IssuerSpec, ...], items(section(IssuerSpec), MAX_ISSUERS, unique_by=["issuer"])] = ()
 
     def __post_init__(self) -> None:

@@ -102,8 +102,7 @@ class PlayerVerifier:
             if claims is not None:
                 grant = read_grant(claims, entry.id_claim)
                 check_required_claims(claims, entry.claims)
-                if entry.issuer != rules.issuer:  # the single issuer lists email_verified among its claims
-                    check_verified_claims(claims, [entry.id_claim, *entry.claims])
+                check_verified_claims(claims, [entry.id_claim, *entry.claims])
                 return grant, key.source
         error = token.error("is not signed with a key that its issuer publishes")
         unknown = UnknownSigningKey(error.message, remedy=error.remedy, reason=error.reason)

@@ -144,7 +144,13 @@ def test_an_address_counts_only_if_it_is_verified(entry):
     for flag in (None, False, "false"):
         with pytest.raises(Unauthorized, match="email is not verified"):
             identify(KEY.sign(claims | {"email_verified": flag}), rules=rules)
-    assert identify(KEY.sign(claims), rules=dataclasses.replace(RULES, claims={"email": "kim@*"})) == ADA
+
+
+def test_the_single_issuer_needs_a_verified_address_too():
+    rules, claims = dataclasses.replace(RULES, claims={"email": "kim@*"}), CLAIMS | {"email": "kim@example.com"}
+    assert identify(KEY.sign(claims | {"email_verified": True}), rules=rules) == ADA
+    with pytest.raises(Unauthorized, match="email is not verified"):
+        identify(KEY.sign(claims), rules=rules)
 
 
 def test_a_letter_that_only_resembles_another_gives_another_address():
