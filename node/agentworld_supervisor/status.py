@@ -1,6 +1,6 @@
 """The status of a local world, as the control endpoint returns it and the live table and ``agentworld status`` show it.
 
-The dataclasses are serialized to JSON by field name, so their fields are a released interface.
+The dataclasses are serialized to JSON by field name, so their fields are the keys of ``status -o json``.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from obstore.store import LocalStore
 from agentworld.modules import engine
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.codec import decode
+from agentworld_core.manifests.backup_spec import DEFAULT_RECOVERY_POINT_MS
 from agentworld_core.messages import Genesis, Parameters
-from agentworld_core.planning.recovery_point import DEFAULT_MS
 from agentworld_node.backup.segment_writer import SegmentWriter, writes_segments
 from agentworld_node.ledger.ledger import Ledger
 from tests.bench.histories import build_history
@@ -117,7 +117,7 @@ async def upload(ledger: Ledger, server_dir: Path) -> None:
     if writes_segments(ledger):
         # The uploader would pack a backlog into full segments, which restore faster than those of a running world.
         writer, done = SegmentWriter(ledger=ledger, store=ObjectStore(store)), 0
-        blocks = DEFAULT_MS // ledger.genesis.parameters.beat_ms
+        blocks = DEFAULT_RECOVERY_POINT_MS // ledger.genesis.parameters.beat_ms
         while done < ledger.height:
             done = (await writer.write(done + 1, min(done + blocks, ledger.height))).last
     with mock.patch("obstore.store.S3Store", return_value=store):

@@ -96,9 +96,7 @@ async def test_bucket_is_restored_and_continued_with_segments(recording: Path, t
                     await client.submit([action], wait=True)
                 newest = await verify(client.url)
                 inner = (await client.block(newest["height"] - 1)).block
-                # Neither the restore nor the upgrade has changed the recovery point of the release.
-                recovery_point_ms = (await client.status())["storage"]["recovery_point_ms"]
-                assert recovery_point_ms == (30_000 if released_segments else 10_000)
+                assert (await client.status())["storage"]["recovery_point_ms"] == 30_000
             await local.down()
 
         url = f"http://127.0.0.1:{port}/worlds/games/aurora"

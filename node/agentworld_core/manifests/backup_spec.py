@@ -7,7 +7,9 @@ from typing import Annotated
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import duration, text, unique_strings
+from agentworld_core.manifests.fields import NoServerDefault, duration, text, unique_strings
+
+DEFAULT_RECOVERY_POINT_MS = 30_000
 
 _PREFIX = "age"
 _BECH32_ALPHABET = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
@@ -66,5 +68,5 @@ class BackupSpec:
     recipients: Annotated[tuple[str, ...], unique_strings(_recipient, 16)] = ()
     #: Longest time that a block waits before it is written to the bucket. The loss of all nodes loses the blocks of
     #: this time, plus the duration of one upload. From protocol version 6, a longer time needs fewer requests. Defaults
-    #: to 30s, or to 10s in a world that was created with an earlier protocol version. A change needs no restart.
-    recovery_point_ms: Annotated[int | None, duration("1s", "1h")] = None
+    #: to 30s. A change needs no restart.
+    recovery_point_ms: Annotated[int, duration("1s", "1h"), NoServerDefault()] = DEFAULT_RECOVERY_POINT_MS

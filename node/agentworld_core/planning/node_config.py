@@ -14,6 +14,7 @@ from typing import Annotated, Any, TypeVar
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.backup_spec import DEFAULT_RECOVERY_POINT_MS
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec
 from agentworld_core.manifests.fields import (
     InvalidManifest,
@@ -171,7 +172,7 @@ class NodeSettings:
     - ``suspended``: the ids of the validators that are stopped on purpose, and are not expected to respond.
     - ``reached``: a height that the world is known to have reached, or 0 before its first block. A validator that
       starts below it waits for a peer that has the blocks, instead of committing different ones.
-    - ``recovery_point_ms``: ``spec.backup.recoveryPoint``, or None for the default that follows from the genesis.
+    - ``recovery_point_ms``: ``spec.backup.recoveryPoint``.
     - ``sealed``: the encrypted key backup that nodes upload to the bucket.
     - ``renewal``: the new validator keys of a world that was restored without the old ones.
     - ``restored``: the bucket from which the world was restored, if that is not its own bucket, and the last valid
@@ -195,7 +196,7 @@ class NodeSettings:
     secrets_folder: Annotated[str, text()] = ""
     suspended: Annotated[tuple[str, ...], _strings] = ()
     reached: Annotated[int, _count] = 0
-    recovery_point_ms: Annotated[int | None, duration("1s", "1h")] = None
+    recovery_point_ms: Annotated[int, duration("1s", "1h")] = DEFAULT_RECOVERY_POINT_MS
     sealed: SealedKeys = SealedKeys()
     renewal: Renewal = Renewal()
     restored: RestoreSpec | None = None

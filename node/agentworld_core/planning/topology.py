@@ -443,8 +443,8 @@ def _key_problems(world: World, validators: list[Validator], keys: list[Membersh
 def _validator_node(world: World, validator: Validator, key_names: dict[str, str]) -> NodePlan:
     """Build the node plan of a Validator. ``key_names`` maps each Validator's name to its MembershipKey's name."""
     votes = "validator" in validator.spec.roles
-    # Drop the role executor from a voting node. It executes blocks anyway, and its image may be from the first release,
-    # which rejects that role. Other node roles stay even if they have no effect, because dropping them would make every
+    # Drop the role executor from a voting node. It executes blocks anyway, so adding or removing that role must not
+    # replace its pod. Other node roles stay even if they have no effect, because dropping them would make every
     # existing pod that has one look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
     if votes:

@@ -29,7 +29,6 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_core.planning.recovery_point import recovery_point_ms
 from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.index import BucketIndex, uses_segments
 from agentworld_node.backup.ownership import BucketOwnership, NotOwner
@@ -119,7 +118,7 @@ class BucketUploader(BucketReader):
     @property
     def recovery_point_ms(self) -> int:
         """The time for which a block may wait before it is uploaded."""
-        return recovery_point_ms(self.settings.content.recovery_point_ms, self.ledger.genesis)
+        return self.settings.content.recovery_point_ms
 
     @property
     def lag_seconds(self) -> float:

@@ -5,28 +5,23 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.planning.node_config import NodeSettings
-from agentworld_core.planning.recovery_point import recovery_point_ms
-from agentworld_operator.plan.files import read_genesis
 from tests.unit.operator.buckets import NEW, settings
 from tests.unit.operator.harness import Harness, running
 
 
 def applied_ms(harness: Harness) -> int:
-    genesis = read_genesis(harness.kube.read("ConfigMap", "aurora-genesis"))
-    return recovery_point_ms(NodeSettings.from_dict(settings(harness)).recovery_point_ms, genesis)
+    return NodeSettings.from_dict(settings(harness)).recovery_point_ms
 
 
 def pod_uids(harness: Harness) -> list[str]:
     return [harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")]
 
 
-@pytest.mark.parametrize(("genesis", "default_ms"), [({}, 30_000), ({"rules": 5}, 10_000)], ids=["new", "older"])
-async def test_default_follows_from_the_genesis_and_a_change_restarts_no_pod(
-    genesis: dict[str, int], default_ms: int
-) -> None:
+@pytest.mark.parametrize("genesis", [{}, {"rules": 5}], ids=["new", "older"])
+async def test_every_world_has_the_same_default_and_a_change_restarts_no_pod(genesis: dict[str, int]) -> None:
     harness = await running(1, storage={"objectStore": NEW}, genesis=genesis)
     assert "recoveryPoint" not in settings(harness)
-    assert applied_ms(harness) == default_ms
+    assert applied_ms(harness) == 30_000
     pods = pod_uids(harness)
 
     harness.apply("World", "aurora", backup={"recoveryPoint": "90s"})
