@@ -84,7 +84,6 @@ nav:
       - reference/workload-identity.md
       - reference/cli.md
       - reference/python-api.md
-      - reference/python-api-low-level.md
       - reference/http-api.md
       - reference/actions.md
       - reference/events.md

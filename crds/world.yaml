@@ -1603,8 +1603,7 @@ spec:
                   recoveryPoint:
                     description: Longest time that a block waits before it is written to the bucket. The loss of all nodes
                       loses the blocks of this time, plus the duration of one upload. From protocol version 6, a longer time
-                      needs fewer requests. Defaults to 30s, or to 10s in a world that was created with an earlier protocol
-                      version. A change needs no restart. A duration such as 1m30s.
+                      needs fewer requests. Defaults to 30s. A change needs no restart. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -2941,15 +2940,15 @@ spec:
                           claims:
                             description: 'Claims that a token must have, such as groups: players. A claim matches if it equals
                               the value, or is a list that contains it. One * in a value matches any text, and a dot in a
-                              name selects a nested claim. Required with issuer.'
+                              name selects a nested claim. The claims email and phone_number count only if the token marks
+                              them as verified. Required with issuer.'
                             type: object
                             maxProperties: 32
                             additionalProperties:
                               type: string
                               maxLength: 512
                           issuers:
-                            description: Issuers whose tokens are accepted, instead of issuer or in addition to it. For these,
-                              the claims email and phone_number count only if the token marks them as verified.
+                            description: Issuers whose tokens are accepted, instead of issuer or in addition to it.
                             type: array
                             maxItems: 8
                             x-kubernetes-list-type: map

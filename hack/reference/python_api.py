@@ -15,10 +15,9 @@ from collections.abc import Iterator, Sequence
 from types import ModuleType
 
 from reference.markdown import from_docstring, summary
-from tests.compat.surface import public_modules
 
-# The modules that most programs use, in the order of the main page. All other public modules are on the second page.
-MAIN_MODULES = (
+# The public modules, in the order of the page. Every name on the page is a promise, so list only what programs need.
+MODULES = (
     "agentworld",
     "agentworld.testing",
     "agentworld.world",
@@ -32,22 +31,27 @@ MAIN_MODULES = (
     "agentworld_client.submit",
     "agentworld_client.keys",
     "agentworld_client.events",
+    "agentworld_client.player",
+    "agentworld_client.mcp.server",
+    "agentworld_client.mcp.usage",
+    "agentworld_node.observer",
     "agentworld_client.errors",
+    "agentworld_core.errors",
+    # The types that the signatures above name
+    "agentworld_core.messages",
+    "agentworld_core.signing",
+    "agentworld_client.rule_failures",
+    "agentworld_client.source",
+    "agentworld_client.audit.export",
 )
 MAX_SIGNATURE_WIDTH = 100
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def main_sections() -> dict[str, str]:
+def sections() -> dict[str, str]:
     """Return the generated section of docs/reference/python-api.md."""
-    return {"modules": _describe_modules([importlib.import_module(name) for name in MAIN_MODULES])}
-
-
-def low_level_sections() -> dict[str, str]:
-    """Return the generated section of docs/reference/python-api-low-level.md."""
-    modules = [module for module in public_modules() if module.__name__ not in MAIN_MODULES]
-    return {"modules": _describe_modules(sorted(modules, key=lambda module: module.__name__))}
+    return {"modules": _describe_modules([importlib.import_module(name) for name in MODULES])}
 
 
 def _describe_modules(modules: Sequence[ModuleType]) -> str:

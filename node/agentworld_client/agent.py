@@ -37,7 +37,7 @@ from agentworld_client.player import (
     visible_blocks,
 )
 from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
-from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
+from agentworld_client.projects import choose_gateway
 from agentworld_client.query.extent import find_end
 from agentworld_client.query.ranges import Note, log_note, warn_of_late_start
 from agentworld_client.query.reader import EventReader
@@ -53,7 +53,7 @@ from agentworld_core.world.events import MESSAGE_SENT
 from agentworld_core.world.modules.apply import AGENT_LEFT
 from agentworld_core.world.state import AgentCount, AgentRecord, start_positions
 
-__all__ = ["DEFAULT_GATEWAY", "ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
+__all__ = ["ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
 
 log = logging.getLogger(__name__)
 

@@ -21,22 +21,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
 
-__all__ = [
-    "ActionNotTaken",
-    "GatewayError",
-    "GatewayUnreachable",
-    "OutcomeUnknown",
-    "VerificationFailed",
-    "checked_addresses",
-    "is_address",
-    "no_gateway",
-    "nonsense",
-    "refusal",
-    "retry_after_header_ms",
-    "retry_after_ms",
-    "unreachable",
-    "without_credentials",
-]
+__all__ = ["ActionNotTaken", "GatewayError", "GatewayUnreachable", "OutcomeUnknown", "VerificationFailed"]
 
 
 class GatewayError(AgentWorldError):

@@ -25,17 +25,7 @@ from agentworld_core.world.modules.apply import (
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import KindIndex
 
-__all__ = [
-    "EVERYTHING",
-    "Event",
-    "EventFilter",
-    "EventKeys",
-    "actors_of",
-    "concerned",
-    "index_of",
-    "module_state",
-    "rows_of",
-]
+__all__ = ["Event", "EventFilter"]
 
 
 @dataclass(frozen=True)

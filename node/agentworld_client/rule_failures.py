@@ -9,7 +9,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import Receipt
 
-__all__ = ["RuleFailed", "RuleFailedWarning", "RuleFailure"]
+__all__ = ["RuleFailure"]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,7 +11,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 
-__all__ = ["Tip", "WorldSource"]
+__all__ = ["Tip"]
 
 NOT_INDEXED = "not_indexed"
 """The reason of a NotFound for an ID that may be in blocks that the source can read, but cannot search."""

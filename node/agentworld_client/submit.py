@@ -19,7 +19,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.state import NONCE_WINDOW, NonceWindow
 
-__all__ = ["SUBMIT_BYTES", "SUBMIT_CHUNK", "Agent", "submit_all"]
+__all__ = ["Agent", "submit_all"]
 
 # The maximum number of actions in one request.
 SUBMIT_CHUNK = 256

@@ -31,8 +31,6 @@ from agentworld_core.world.modules.views import call_view
 from agentworld_core.world.state import CELL_BITS, AgentCount, AgentRecord, Meta, NearRecord
 from agentworld_core.world.tree import Tree
 
-__all__ = ["PlayerState", "audience_of", "table_names", "visible_description", "visible_events", "visible_receipt"]
-
 SEAL_TABLE = "seals"
 """An unlisted table. A recording program reads its agent's own seal from it, with the object's id as the prefix."""
 NEAREST_AGENTS = 8

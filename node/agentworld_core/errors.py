@@ -9,8 +9,6 @@ from __future__ import annotations
 from typing import ClassVar
 
 __all__ = [
-    "RETRYABLE_WIRE_CODES",
-    "WIRE_CODES",
     "ActorLimit",
     "AgentWorldError",
     "Busy",

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from blake3 import blake3
 
-__all__ = ["EMPTY_HASH", "ContentHasher", "content_id", "digest"]
-
 EMPTY_HASH = "0" * 64
 
 

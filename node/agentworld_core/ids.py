@@ -11,41 +11,6 @@ import unicodedata
 
 from agentworld_core.errors import InvalidField
 
-__all__ = [
-    "HASH_LENGTH",
-    "HASH_PATTERN",
-    "ID_GRAMMAR",
-    "ID_PATTERN",
-    "KEY_ID_LENGTH",
-    "KEY_ID_PATTERN",
-    "KIND_LENGTH",
-    "PEER_PREFIX",
-    "PROTOCOL_PREFIX",
-    "TOPICS",
-    "blocks_key",
-    "check_hash",
-    "check_id",
-    "check_key_id",
-    "check_kind",
-    "check_peer_id",
-    "hash_match",
-    "head_key",
-    "id_like",
-    "id_match",
-    "is_hash",
-    "is_id",
-    "is_key_id",
-    "is_kind",
-    "is_peer_id",
-    "key_id_match",
-    "kind_match",
-    "membership_key",
-    "peer_id_of",
-    "protocol",
-    "providers_key",
-    "topic",
-]
-
 ID_PATTERN = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 HASH_PATTERN = r"[0-9a-f]{64}"
 KEY_ID_PATTERN = r"[0-9a-f]{32}"

@@ -25,24 +25,7 @@ from agentworld_core.hashing import content_id, digest
 from agentworld_core.messages import KeySignature
 from agentworld_core.text_input import decode_text
 
-__all__ = [
-    "COFACTORED",
-    "Accepts",
-    "Ed25519Signer",
-    "InvalidField",
-    "Signer",
-    "add_signature",
-    "key_id_of",
-    "openssl_accepts",
-    "read_private_key",
-    "sign",
-    "signed_bytes",
-    "strict",
-    "unsigned",
-    "unsigned_id",
-    "verify",
-    "verify_bytes",
-]
+__all__ = ["Ed25519Signer"]
 
 _T = TypeVar("_T")
 _DOMAIN = b"agentworld/v1/"

@@ -56,7 +56,7 @@ from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_node.util.lazy_sandbox import LazySandbox
 
-__all__ = ["Observer", "Origin", "SyncReport", "observe"]
+__all__ = ["Observer", "Origin", "observe"]
 
 log = logging.getLogger(__name__)
 

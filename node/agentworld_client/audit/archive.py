@@ -47,8 +47,6 @@ from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT, load_ma
 from agentworld_core.membership.directory_chain import with_shared_entries
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Genesis
 
-__all__ = ["BATCH_BYTES", "BLOCK_LIMIT", "DOCUMENT_LIMIT", "RECEIPTS_LIMIT", "ArchiveSource"]
-
 _log = logging.getLogger(__name__)
 
 DOCUMENT_LIMIT = 4 * 1024 * 1024

@@ -38,7 +38,7 @@ from agentworld_core.messages import BlockBundle
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
-__all__ = ["ExportReport", "export"]
+__all__ = ["ExportReport"]
 
 
 @dataclass(frozen=True, kw_only=True)

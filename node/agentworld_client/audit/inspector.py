@@ -48,8 +48,6 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import MAX_KEY_BYTES, StateProof, Tree, verify_proof
 
-__all__ = ["RECEIPTS_LIMIT", "Inspector", "check_trusted"]
-
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 
 

@@ -18,8 +18,6 @@ from agentworld_core.world.events import apply_event
 from agentworld_core.world.modules.state_records import ModuleStateRecord, PreviousRecord
 from agentworld_core.world.state import StateDraft
 
-__all__ = ["Cause", "Changes", "KeyChange", "changes_between"]
-
 _PREFIXES_WITH_STATE = tuple(record.KEY.format("") for record in (ModuleStateRecord, PreviousRecord))
 
 

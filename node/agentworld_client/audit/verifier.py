@@ -54,17 +54,6 @@ from agentworld_core.messages import (
 )
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 
-__all__ = [
-    "BUNDLE_LIMIT",
-    "BundleStore",
-    "Observer",
-    "Results",
-    "VerificationReport",
-    "Verifier",
-    "compare_results",
-    "find_difference",
-]
-
 BUNDLE_LIMIT = 32 * 1024 * 1024
 
 

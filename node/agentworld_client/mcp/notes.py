@@ -22,8 +22,6 @@ from agentworld_client.util.numpy_values import library_of, unwrap
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import InvalidField
 
-__all__ = ["redact"]
-
 FAILURES = ("invalid", "refused", "timeout", "error", "truncated", "filtered")
 
 _REDACTED = "[redacted]"

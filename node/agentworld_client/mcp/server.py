@@ -38,7 +38,7 @@ from agentworld_client.mcp.player import READ_ONLY_TOOLS, Player
 from agentworld_client.mcp.quoting import quoted_in_full
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
-from agentworld_client.mcp.toolset import INSTRUCTIONS, Toolset, tools_of
+from agentworld_client.mcp.toolset import Toolset
 from agentworld_client.mcp.transcript import PAUSED, Transcript
 from agentworld_client.mcp.watch import WorldWatch
 from agentworld_client.rule_failures import RuleFailed
@@ -61,7 +61,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.world.agent_keys import AGENT_BANNED, WRONG_KEY
 
-__all__ = ["INSTRUCTIONS", "LONGEST_CALL", "SEAL_SECONDS", "WorldServer", "log", "serving", "tools_of"]
+__all__ = ["WorldServer", "serving"]
 
 log = logging.getLogger(__name__)
 
