@@ -12,7 +12,6 @@ from typing import Any
 from agentworld.chain import MemoryChain
 from agentworld.event_index import EventIndex
 from agentworld.views import cached_description
-from agentworld_client._moved import keep_old_names
 from agentworld_client.entry_limit import warn_if_cut
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
@@ -283,6 +282,3 @@ def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:
         is_refusal = isinstance(report, RuleFailedWarning) and not receipt.ok
         outcomes.append(report if is_affected and not is_refusal else receipt_document(receipt))
     return outcomes
-
-
-keep_old_names(__name__)

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from agentworld.file_tracking import Origin, RuleFile, load_tracked
 from agentworld.native import read_local_imports
 from agentworld.values import alone
-from agentworld_client._moved import keep_old_names
 from agentworld_client.build_warnings import BuildWarning, issue_warnings
 from agentworld_client.compiled_modules import is_script, read_compiled
 from agentworld_client.util.extras import how_to_install
@@ -146,4 +145,3 @@ def _create_engine() -> Sandbox:
 
 
 atexit.register(_create_engine.cache_clear)  # release the sandbox before wasmtime is torn down
-keep_old_names(__name__)

@@ -14,7 +14,6 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
 
-from agentworld_client._moved import keep_old_names
 from agentworld_client.agent_keys import SEED_VARIABLE
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
@@ -460,6 +459,3 @@ async def _submit_until_committed(client: GatewayClient, action: ActionEnvelope,
                 "the action is not committed yet" if refused is None else refused["message"], action=action
             )
         await asyncio.sleep(MIN_BACKOFF_SECONDS)
-
-
-keep_old_names(__name__)

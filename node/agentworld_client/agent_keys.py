@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from agentworld_client._moved import keep_old_names
 from agentworld_client.keys import generate, load, save
 from agentworld_client.player_requests import key_scope_of
 from agentworld_client.util.files import user_data_dir
@@ -98,6 +97,3 @@ def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     if state is None or (record := read_registration(state, agent)) is None:
         return None
     return next((signer for signer in stored_keys(agent) if signer.public_key == record.public_key), None)
-
-
-keep_old_names(__name__)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from agentworld_client._moved import keep_old_names
 from agentworld_client.agent import ConnectedAgent, commit
 from agentworld_client.audit.history import fetch_events
 from agentworld_client.gateway import GatewayClient
@@ -104,6 +103,3 @@ class EffectWorker:
         Raises ActionNotTaken if the world refuses it.
         """
         return await commit(self._client, self._agent.act(EFFECT_SETTLE, {"receipt": receipt}))
-
-
-keep_old_names(__name__)

@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client._moved import keep_old_names
 from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
@@ -48,6 +47,3 @@ def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) ->
         raise InvalidField("already exists", field=str(path), remedy="choose a different name") from error
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
-
-
-keep_old_names(__name__)

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from agentworld_client._moved import keep_old_names
 from agentworld_client.action_socket import Lane, is_temporary_refusal, lane_of
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
@@ -163,6 +162,3 @@ def _chunks(actions: Sequence[ActionEnvelope], max_bytes: int) -> Iterator[list[
         size += length
     if chunk:
         yield chunk
-
-
-keep_old_names(__name__)
