@@ -20,10 +20,10 @@ import time
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.errors import AgentWorldError
 from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.ports import is_free
+from agentworld_util.child_process import agentworld_command
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "town"
 RULES = ("town.py", "looks.py")

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor, manifest_for, read_value
+from agentworld_client.governance.client import Governor, manifest_for, read_value
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.signing import Ed25519Signer

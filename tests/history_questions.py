@@ -7,7 +7,7 @@ from collections import Counter
 from operator import ge, gt, le
 from typing import NamedTuple
 
-from agentworld_client.event_text import HIDDEN_KINDS
+from agentworld_client.formats.event_text import HIDDEN_KINDS
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import Moment

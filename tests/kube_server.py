@@ -20,7 +20,7 @@ from aiohttp import web
 
 from agentworld_client import keys
 from agentworld_client.errors import GatewayError
-from agentworld_client.signed_status import NONCE_HEADER, sign_status
+from agentworld_client.nodes.signed_status import NONCE_HEADER, sign_status
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import peer_id_of

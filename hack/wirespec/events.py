@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
 
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.codec import decode_value
 from agentworld_core.hashing import EMPTY_HASH, content_id
 from agentworld_core.ledger.genesis import genesis_state

@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from agentworld_client.util.columns import RowParts, as_fields, merge_columns
+from agentworld_util.columns import RowParts, as_fields, merge_columns
 
 if TYPE_CHECKING:
     from agentworld.world import World

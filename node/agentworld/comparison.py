@@ -17,8 +17,7 @@ from agentworld import Refused, Script
 from agentworld.native import NativeScript
 from agentworld.signatures import locate_file
 from agentworld.values import reading
-from agentworld_client.build_warnings import issue_warnings
-from agentworld_client.util.extras import how_to_install
+from agentworld_client.scripts.build_warnings import issue_warnings
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -29,6 +28,7 @@ from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.views import MAX_VIEW_BYTES, MAX_VIEW_FUEL, VIEW_EVENT
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
+from agentworld_util.extras import how_to_install
 
 _MANIFEST = ModuleManifest(
     module_id="rules", name="", version="", kind=REDUCER, role="", wasm_hash="",

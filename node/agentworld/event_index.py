@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from agentworld.chain import MemoryChain
 from agentworld_client.events import concerned
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_client.visibility import disclose
 
 MAX_ENTRIES = 500_000

@@ -21,8 +21,8 @@ from agentworld.sweeps.repetition import Checker
 from agentworld.sweeps.results import ResultDirectory, compute_keys
 from agentworld.sweeps.runs import Result, Runner
 from agentworld.sweeps.versions import Versions
-from agentworld_client.util.columns import merge_columns
-from agentworld_client.util.text import listing
+from agentworld_util.columns import merge_columns
+from agentworld_util.text import listing
 
 __all__ = ["DataCollector", "Model", "batch_run", "progress_bar"]
 

@@ -35,7 +35,7 @@ from agentworld_core.world.tree import Tree
 MAX_FAILURES_SHOWN = 10
 
 _LINE_NUMBER = re.compile(r", line \d+")
-_LIBRARY_PACKAGES = ("agentworld", "agentworld_client", "asyncio")
+_LIBRARY_PACKAGES = ("agentworld", "agentworld_client", "agentworld_util", "asyncio")
 _collected: ContextVar[list[Warning] | None] = ContextVar("collected_warnings", default=None)
 
 

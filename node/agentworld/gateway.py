@@ -12,11 +12,11 @@ from typing import Any
 from agentworld.chain import MemoryChain
 from agentworld.event_index import EventIndex
 from agentworld.views import cached_description
-from agentworld_client.entry_limit import warn_if_cut
 from agentworld_client.events import EVERYTHING, EventFilter
+from agentworld_client.formats.entry_limit import warn_if_cut
+from agentworld_client.formats.json_format import document, events_document, receipt_document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document, events_document, receipt_document
-from agentworld_client.player_requests import (
+from agentworld_client.identity.player_requests import (
     MAX_PAGE_BLOCKS,
     MAX_POLL_SECONDS,
     MAX_ROWS,
@@ -29,13 +29,13 @@ from agentworld_client.player_requests import (
 )
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
-from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import PlayerState, read_own_rows, visible_receipt
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, split_modules
 from agentworld_core.world.actions import AGENT_REGISTER
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,9 @@ from agentworld.views import view_of
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.rule_failures import RuleFailedWarning
 from agentworld_client.submit import Agent
-from agentworld_client.util.numpy_values import to_builtin
 from agentworld_core.ids import is_kind
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope, Receipt
+from agentworld_util.numpy_values import to_builtin
 
 _MAX_VALID_KINDS = 1024
 _valid_kinds: set[str] = set()

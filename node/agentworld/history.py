@@ -16,16 +16,16 @@ from typing import Any, cast
 from agentworld.progress import progress_bar
 from agentworld.sources import check_child, open_source, run_in_steps
 from agentworld_client.audit.inspector import check_trusted
-from agentworld_client.event_records import Record
 from agentworld_client.events import EventFilter
+from agentworld_client.formats.event_records import Record
+from agentworld_client.formats.pending_table import open_table
 from agentworld_client.history_reader import HistoryReader
-from agentworld_client.pending_table import open_table
 from agentworld_client.query.bounds import Bound, Moment, parse_bound
 from agentworld_client.query.ranges import Note, log_note
 from agentworld_client.query.selection import build_filter
-from agentworld_client.util.child_process import agentworld_command
-from agentworld_client.util.clock import format_iso, unix_ms
 from agentworld_core.errors import InvalidField
+from agentworld_util.child_process import agentworld_command
+from agentworld_util.clock import format_iso, unix_ms
 
 __all__ = ["read_history"]
 

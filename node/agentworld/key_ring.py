@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from agentworld_client.key_rings import MemoryKeys
+from agentworld_client.identity.key_rings import MemoryKeys
 from agentworld_core.errors import Unsupported
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, read_registration

@@ -19,7 +19,7 @@ def reject_name(name: str) -> NoReturn:
     is_import = caller is not None and caller.f_code.co_code[caller.f_lasti] == opcode.opmap["IMPORT_FROM"]
     if not is_import or f"agentworld.{name}" in sys.modules:  # a submodule that is still being imported
         raise AttributeError(f"module 'agentworld' has no attribute {name!r}")
-    from agentworld_client.rule_names import suggest_name
+    from agentworld_client.scripts.rule_names import suggest_name
 
     with alone:
         raise ImportError(f"agentworld has no {name}; {suggest_name(name)}", name="agentworld")

@@ -13,10 +13,8 @@ from typing import NamedTuple
 from agentworld.file_tracking import Origin, RuleFile, load_tracked
 from agentworld.native import read_local_imports
 from agentworld.values import alone
-from agentworld_client.build_warnings import BuildWarning, issue_warnings
-from agentworld_client.compiled_modules import is_script, read_compiled
-from agentworld_client.util.extras import how_to_install
-from agentworld_client.util.input_files import read_file
+from agentworld_client.governance.compiled_modules import is_script, read_compiled
+from agentworld_client.scripts.build_warnings import BuildWarning, issue_warnings
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module, manifest_of
@@ -24,6 +22,8 @@ from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.provenance import have_same_source
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
 from agentworld_core.world.modules.script_names import file_of
+from agentworld_util.extras import how_to_install
+from agentworld_util.input_files import read_file
 
 RECORDED_BUILDS = ContextVar[tuple[bytes, ...]]("recorded_builds", default=())
 """Code that replaces a new build of the same source. A recorded study sets it while its world is created."""

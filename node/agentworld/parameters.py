@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any
 
 from agentworld.table_input import CONVERSION_REMEDIES
 from agentworld.values import alone
-from agentworld_client.build_warnings import BuildWarning, Report, issue_warnings
-from agentworld_client.overrides import hash_value, read_overrides, with_overrides
-from agentworld_client.util.numpy_values import fits_float, is_whole_float, library_of, unwrap
+from agentworld_client.scripts.build_warnings import BuildWarning, Report, issue_warnings
+from agentworld_client.scripts.overrides import hash_value, read_overrides, with_overrides
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
 from agentworld_core.world.modules.script_names import Definition, Namespace, file_of
 from agentworld_core.world.payloads import TYPES, declares_float, fits, meaning
+from agentworld_util.numpy_values import fits_float, is_whole_float, library_of, unwrap
 
 if TYPE_CHECKING:
     from agentworld.modules import ScriptSource

@@ -15,8 +15,8 @@ import uuid
 from pathlib import PurePath
 from typing import Any
 
-from agentworld_client.util.numpy_values import library_of
 from agentworld_core.errors import InvalidField
+from agentworld_util.numpy_values import library_of
 
 _CONSTANT_TYPES = (
     str | bytes | numbers.Number | range | enum.Enum | PurePath | uuid.UUID | datetime.date | datetime.timedelta | None

@@ -15,9 +15,9 @@ import threading
 from typing import IO, cast
 
 from agentworld.chain import MemoryChain
-from agentworld_client.util.child_process import agentworld_command
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotAvailable
+from agentworld_util.child_process import agentworld_command
 
 # The interval at which the sender thread polls for new blocks.
 LOOK_SECONDS = 0.05

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld.values import alone
-from agentworld_client.local_imports import read_local_imports
+from agentworld_client.scripts.local_imports import read_local_imports
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions
 from agentworld_core.world.modules.script_names import Namespace, file_of
 

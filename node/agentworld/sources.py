@@ -22,15 +22,15 @@ from agentworld_client.audit.latest import wait_for_blocks
 from agentworld_client.errors import GatewayError, VerificationFailed, is_address
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
-from agentworld_client.util.child_process import agentworld_command
-from agentworld_client.util.extras import how_to_install
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
 from agentworld_node.util.interpreter import explain_import_error
+from agentworld_util.child_process import agentworld_command
+from agentworld_util.extras import how_to_install
+from agentworld_util.os_errors import system_refused
 
 _T = TypeVar("_T")
 

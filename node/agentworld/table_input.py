@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld.values import DEEPEST
-from agentworld_client.util.numpy_values import SCALAR_TYPES, is_whole_float, library_of, unwrap
 from agentworld_core.errors import InvalidField
+from agentworld_util.numpy_values import SCALAR_TYPES, is_whole_float, library_of, unwrap
 
 _Pairs = Iterable[tuple[Any, Any]]
 _DATA_LIBRARIES = frozenset({"pandas", "polars", "pyarrow", "numpy", "networkx"})

@@ -27,7 +27,6 @@ from agentworld_client.audit.export import ExportReport
 from agentworld_client.description import description_of
 from agentworld_client.events import module_state
 from agentworld_client.rule_failures import RuleFailure
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_client.visibility import PlayerState
 from agentworld_core.codec import decode_value, encode_nested
 from agentworld_core.dataclass import dataclass
@@ -49,6 +48,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.modules.views import MAX_VIEW_FUEL
 from agentworld_core.world.state import read_rules
 from agentworld_core.world.tree import Tree
+from agentworld_util.clock import monotonic_ms
 
 _COMPARED_PREFIXES = (b"modstate/", b"row/", b"rows/", b"agent/", b"left/", b"near/", b"object/", b"nonce/", b"draws/")
 _MAX_SHOWN_CHARACTERS = 200

@@ -40,7 +40,7 @@ def _main(name: str) -> None:
     import io
     import signal
 
-    from agentworld_client.util.extras import need_extra
+    from agentworld_util.extras import need_extra
 
     # Imported objects live until exit. With the default threshold of 700, scanning them takes a tenth of the run time.
     gc.set_threshold(30_000)

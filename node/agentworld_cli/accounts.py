@@ -11,13 +11,13 @@ import typer
 
 from agentworld_cli.app import Answer
 from agentworld_cli.output import errors, print_rows
-from agentworld_client.util.input_files import decode_argument, read_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.access_spec import IssuerSpec, PlayersSpec, issuer_url
 from agentworld_core.manifests.fields import prune_to_schema, read_spec
 from agentworld_core.player_claims import Account, canonical_issuer, create_account, is_provider_id
 from agentworld_core.text_input import decode_text
 from agentworld_node.players.account_log import parse_accounts
+from agentworld_util.input_files import decode_argument, read_file
 
 Names = Annotated[
     list[str] | None,

@@ -8,8 +8,7 @@ from typing import Any
 from agentworld_cli.local_worlds import local_worlds, node_url, world_state_for_gateway
 from agentworld_client import keys as key_files
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, AlertsCommand
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.directory import find_member
@@ -17,6 +16,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_node.keyring import KeyDir
 from agentworld_supervisor.status import RESPONSIVE_PHASES
+from agentworld_util.clock import unix_ms
 
 POD_KEY_DIR = Path("/etc/agentworld/keys")
 """The directory in which a validator's pod mounts its keys."""

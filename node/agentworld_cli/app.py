@@ -34,10 +34,10 @@ from agentworld_cli.options import OutputOption
 from agentworld_cli.registry import GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_cli.release import checked_version, print_version
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
-from agentworld_client.projects import DATA_VARIABLE, selected_world_dir
-from agentworld_client.util.redaction import redact_urls
+from agentworld_client.access.projects import DATA_VARIABLE, selected_world_dir
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
+from agentworld_util.redaction import redact_urls
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 DIFFERENT, NOTHING_CHECKED = 5, 6
@@ -236,7 +236,7 @@ def command(
             except (MemoryError, RecursionError) as error:
                 if os.environ.get("AGENTWORLD_DEBUG"):
                     raise
-                from agentworld_client.util.os_errors import exhaustion_error
+                from agentworld_util.os_errors import exhaustion_error
 
                 _print_failure(exhaustion_error(error), output)
                 raise typer.Exit(FAILED) from None

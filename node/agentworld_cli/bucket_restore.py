@@ -25,10 +25,6 @@ from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_client.bucket.workload_identity import FILE_VARIABLE, ROLE_VARIABLE
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
-from agentworld_client.util.ca_bundle import parse_ca_bundle
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.input_files import read_file
-from agentworld_client.util.text import listing
 from agentworld_control.restore.plan import RestorePlan, plan_restore
 from agentworld_control.restore.restore_point import NO_KEY_BACKUP
 from agentworld_core.dataclass import dataclass
@@ -50,6 +46,10 @@ from agentworld_supervisor.restore import (
     restore_from_snapshot,
     restore_world,
 )
+from agentworld_util.ca_bundle import parse_ca_bundle
+from agentworld_util.clock import unix_ms
+from agentworld_util.input_files import read_file
+from agentworld_util.text import listing
 
 LONG_HISTORY_BLOCKS = 10_000
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentworld_client.projects import choose_gateway
+from agentworld_client.access.projects import choose_gateway
 
 
 def use_project_gateway(context: Any) -> str:

@@ -7,7 +7,7 @@ import signal
 
 from agentworld_cli.foreground import configure_logging
 from agentworld_cli.options import NODE_DATA
-from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
+from agentworld_util.os_errors import LoopErrorHandler, raise_open_file_limit
 
 OPTION_BY_FIELD = {"genesis_file": "--genesis-file", "http_port": "--port", "data_folder": NODE_DATA}
 """The command-line option for each node configuration field, so that errors name the option that the user typed."""

@@ -27,7 +27,7 @@ def guarded(run: Callable[[], object]) -> None:
         if os.environ.get("AGENTWORLD_DEBUG"):
             raise
         from agentworld_cli.output import print_error
-        from agentworld_client.util.os_errors import system_refused
+        from agentworld_util.os_errors import system_refused
 
         unexpected = AgentWorldError(
             f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see the traceback"

@@ -18,8 +18,6 @@ from pathlib import Path
 
 from agentworld_cli.error_handler import guarded
 from agentworld_cli.formats import Output
-from agentworld_client.util.input_files import read_file
-from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.planning.node_config import NodeConfig
@@ -30,6 +28,8 @@ from agentworld_node.util.heap import tune_malloc
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
 from agentworld_node.util.parent import PARENT_VARIABLE
+from agentworld_util.input_files import read_file
+from agentworld_util.os_errors import LoopErrorHandler, raise_open_file_limit
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
 

@@ -14,10 +14,10 @@ from agentworld_cli.progress import progress_bar
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import AMBIGUOUS, Bound, Moment, parse_bound
 from agentworld_client.query.ranges import Note, check_order
-from agentworld_client.short_ids import clean_id, is_id_prefix, parse_height
+from agentworld_client.query.short_ids import clean_id, is_id_prefix, parse_height
 from agentworld_client.source import WorldSource
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import InvalidField
+from agentworld_util.clock import unix_ms
 
 BOUND_NAMES = ("--from", "--to")
 

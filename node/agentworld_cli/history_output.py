@@ -8,7 +8,7 @@ import sys
 from enum import StrEnum
 from typing import Any
 
-from agentworld_client.pending_table import PendingTable
+from agentworld_client.formats.pending_table import PendingTable
 from agentworld_core.terminal import visible
 
 _FORMULA_PREFIXES = ("=", "+", "-", "@", "＝", "＋", "－", "＠")

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from agentworld_client.projects import DATA_VARIABLE as DATA_VARIABLE  # noqa: PLC0414 - re-exported
-from agentworld_client.projects import (
+from agentworld_client.access.projects import DATA_VARIABLE as DATA_VARIABLE  # noqa: PLC0414 - re-exported
+from agentworld_client.access.projects import (
     INDEX_DIR,
     deployed_files,
     index_files,
@@ -30,10 +30,10 @@ from agentworld_client.projects import (
     select_own,
     selected_world_dir,
 )
-from agentworld_client.util.files import user_data_dir
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_id, is_id
+from agentworld_util.files import user_data_dir
 
 if TYPE_CHECKING:
     from agentworld_supervisor.manifests import ManifestSet

@@ -7,14 +7,14 @@ from collections import Counter
 from pathlib import Path
 
 from agentworld_cli.json_values import parse, render
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.state_reader import READABLE, StateReader
 from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import Tree
+from agentworld_util.files import write_atomically
+from agentworld_util.input_files import read_file
 
 _FIELD = "--world"
 

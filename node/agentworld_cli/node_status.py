@@ -9,14 +9,14 @@ from typing import Any
 from agentworld_cli.app import Answer
 from agentworld_cli.output import format_time, print_pairs
 from agentworld_cli.world_view import describe_backfill, print_world
-from agentworld_client import clock_skew
-from agentworld_client.disk_time import describe_time_left
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus, Reconciliation
-from agentworld_client.util.text import listing
+from agentworld_client.nodes import clock_skew
+from agentworld_client.nodes.disk_time import describe_time_left
+from agentworld_client.nodes.status import NodeStatus, Reconciliation
 from agentworld_control.modules.observed import describe_failures
 from agentworld_core.consensus.status import SLOW_LINK
 from agentworld_supervisor.status import WorldState
+from agentworld_util.text import listing
 
 
 async def fetch_status_answer(url: str, world: WorldState) -> Answer:

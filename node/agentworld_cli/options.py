@@ -13,7 +13,7 @@ import typer
 
 from agentworld_cli.formats import Output
 from agentworld_cli.local_worlds import DATA_VARIABLE
-from agentworld_client.projects import DEFAULT_GATEWAY as DEFAULT_GATEWAY  # noqa: PLC0414 - re-exported
+from agentworld_client.access.projects import DEFAULT_GATEWAY as DEFAULT_GATEWAY  # noqa: PLC0414 - re-exported
 from agentworld_core.ids import check_hash, is_hash
 
 NODE_DATA = "--node-data"

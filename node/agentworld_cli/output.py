@@ -17,12 +17,12 @@ from rich.console import Console
 from rich.text import Text
 
 from agentworld_cli.formats import Output
-from agentworld_client.fuel_advice import with_remedy
-from agentworld_client.util.clock import format_utc
-from agentworld_client.util.redaction import redact_urls
+from agentworld_client.scripts.fuel_advice import with_remedy
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.terminal import visible
 from agentworld_node.util.logs import PlainFormatter
+from agentworld_util.clock import format_utc
+from agentworld_util.redaction import redact_urls
 
 PIPE_WIDTH = 160
 """The line width if standard output is not a terminal. It fits a hash and its label on one line."""

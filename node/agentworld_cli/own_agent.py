@@ -8,7 +8,7 @@ from pathlib import Path
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.key_rings import open_key_ring
+from agentworld_client.identity.key_rings import open_key_ring
 from agentworld_client.player import PlayerWorld, agent_of_token, open_agent, open_agent_of_token
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import id_like

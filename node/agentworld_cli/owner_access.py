@@ -15,8 +15,8 @@ from typing import Any
 from agentworld_cli.local_worlds import candidate_dirs, local_worlds, loopback_port, node_dir_for_port
 from agentworld_cli.options import DEFAULT_GATEWAY
 from agentworld_cli.pod_access import find_pod_endpoint
-from agentworld_client.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
-from agentworld_client.credentials import Endpoint, set_endpoint_finder
+from agentworld_client.access.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
+from agentworld_client.access.credentials import Endpoint, set_endpoint_finder
 from agentworld_supervisor.endpoints import INTERNAL_KEY_FILE, find_endpoint
 
 LOOKUP_SECONDS = 0.25

@@ -19,7 +19,6 @@ from agentworld.modules import engine
 from agentworld.showing import HEIGHT_BYTES
 from agentworld_client.audit.archive import BLOCK_LIMIT, ArchiveSource
 from agentworld_client.query.extent import Progress
-from agentworld_client.util.files import write_atomically
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
@@ -29,6 +28,7 @@ from agentworld_node.node import Node
 from agentworld_node.observer import prepare_observer_dir
 from agentworld_node.storage.filesystem import UnsyncedFiles
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
+from agentworld_util.files import write_atomically
 
 Recording = AsyncGenerator[Genesis | BlockBundle | int, None]
 """A stream of the genesis, the recording's height, and then each block. A growing recording repeats its height.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_client.credentials import Endpoint, internal_credentials
-from agentworld_client.util.os_errors import system_refused
+from agentworld_client.access.credentials import Endpoint, internal_credentials
 from agentworld_core.access import ACCESS_FILE, AccessPolicy
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.text_input import parse_json
+from agentworld_util.os_errors import system_refused
 
 POD_ACCESS_FILE = Path("/etc/agentworld/access", ACCESS_FILE)
 """The file in which the pod of a protected node mounts the access policy."""

@@ -14,7 +14,7 @@ from agentworld_cli.app import Answer
 from agentworld_cli.formats import Output, print_json, print_line
 from agentworld_cli.output import errors
 from agentworld_cli.tickets import split_agent_ids
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_client.gateway import GatewayClient
 from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.ledger import read_agent

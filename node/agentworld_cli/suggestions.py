@@ -6,10 +6,10 @@ import os
 import shlex
 from pathlib import Path
 
-from agentworld_client.credentials import find_replacement
-from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
-from agentworld_client.util.redaction import without_token
+from agentworld_client.access.credentials import find_replacement
+from agentworld_client.access.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_core.errors import AgentWorldError
+from agentworld_util.redaction import without_token
 
 
 def implied_gateway() -> str | None:

@@ -10,12 +10,12 @@ import typer
 
 from agentworld_cli.formats import print_line
 from agentworld_cli.world_view import print_qr_code
-from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import guess_duration
 from agentworld_core.player_claims import check_ticket_id
 from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations
+from agentworld_util.clock import timestamp, unix_ms
 
 Players = Annotated[
     list[str] | None,

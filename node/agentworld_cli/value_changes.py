@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.text_pairs import count_common, shorten_pair
 
 ABSENT: Any = object()

@@ -18,8 +18,8 @@ from rich.text import Text
 from agentworld_cli.formats import print_json
 from agentworld_cli.local_worlds import world_arguments
 from agentworld_cli.output import console, print_pairs, rows_text
-from agentworld_client.disk_time import WARNING_SECONDS, describe_time_left
-from agentworld_client.status import BACKUP_DAMAGED
+from agentworld_client.nodes.disk_time import WARNING_SECONDS, describe_time_left
+from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.manifests.fields import format_duration

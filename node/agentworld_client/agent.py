@@ -14,19 +14,22 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
 
-from agentworld_client.agent_keys import SEED_VARIABLE
+from agentworld_client.access.projects import choose_gateway
+from agentworld_client.connection.exactly_once import find_unknown_outcome
+from agentworld_client.connection.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event, EventFilter
-from agentworld_client.exactly_once import find_unknown_outcome
 from agentworld_client.gateway import GatewayClient, find_key, keeping_order
-from agentworld_client.key_change import finish_change, replace_key
-from agentworld_client.key_lookup import (
+from agentworld_client.identity.agent_keys import SEED_VARIABLE
+from agentworld_client.identity.key_lookup import (
     attach_key_ring,
     has_other_keys,
     is_wrong_key,
     wrong_key_error,
 )
-from agentworld_client.key_rings import open_key_ring
+from agentworld_client.identity.key_rings import open_key_ring
+from agentworld_client.identity.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
+from agentworld_client.key_change import finish_change, replace_key
 from agentworld_client.player import (
     PlayerClient,
     PlayerWorld,
@@ -35,14 +38,10 @@ from agentworld_client.player import (
     open_agent,
     visible_blocks,
 )
-from agentworld_client.player_requests import WRONG_KEY, WRONG_KEY_REMEDY
-from agentworld_client.projects import choose_gateway
 from agentworld_client.query.extent import find_end
 from agentworld_client.query.ranges import Note, log_note, warn_of_late_start
 from agentworld_client.query.reader import EventReader
 from agentworld_client.submit import Agent
-from agentworld_client.transport import MIN_BACKOFF_SECONDS
-from agentworld_client.util.numpy_values import to_builtin
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.messages import ActionEnvelope, Receipt
@@ -51,6 +50,7 @@ from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_C
 from agentworld_core.world.events import MESSAGE_SENT
 from agentworld_core.world.modules.apply import AGENT_LEFT
 from agentworld_core.world.state import AgentCount, AgentRecord, start_positions
+from agentworld_util.numpy_values import to_builtin
 
 __all__ = ["ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
 

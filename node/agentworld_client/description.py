@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from agentworld_client.events import module_state
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import payload_schemas_for

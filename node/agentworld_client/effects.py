@@ -13,7 +13,7 @@ from typing import Any
 from agentworld_client.agent import ConnectedAgent, commit
 from agentworld_client.audit.history import fetch_events
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
+from agentworld_client.governance.client import read_record
 from agentworld_client.submit import Agent
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, NotFound

@@ -12,14 +12,14 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from agentworld_client.credentials import NodeIdentityMismatch
-from agentworld_client.fuel_advice import correct_remedy
-from agentworld_client.links import split_link
-from agentworld_client.startup import Startup
-from agentworld_client.util.redaction import without_credentials
+from agentworld_client.access.credentials import NodeIdentityMismatch
+from agentworld_client.access.links import split_link
+from agentworld_client.nodes.startup import Startup
+from agentworld_client.scripts.fuel_advice import correct_remedy
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TlsRequired, Unauthenticated
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
+from agentworld_util.redaction import without_credentials
 
 __all__ = ["ActionNotTaken", "GatewayError", "GatewayUnreachable", "OutcomeUnknown", "VerificationFailed"]
 

@@ -10,8 +10,7 @@ import functools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from agentworld_client.event_records import BlockRecords, Record, build_table
-from agentworld_client.util.columns import as_fields
+from agentworld_client.formats.event_records import BlockRecords, Record, build_table
 from agentworld_core.codec import decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
@@ -24,6 +23,7 @@ from agentworld_core.world.modules.apply import (
 )
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import KindIndex
+from agentworld_util.columns import as_fields
 
 __all__ = ["Event", "EventFilter"]
 

@@ -20,8 +20,8 @@ from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.row_changes import read_initial_rows, read_row_changes
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
-from agentworld_client.event_records import Record
 from agentworld_client.events import EVERYTHING, Event, EventFilter
+from agentworld_client.formats.event_records import Record
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.player import PlayerClient, open_agent_of_token, visible_blocks, visible_page
 from agentworld_client.query.bounds import Bound, Moment

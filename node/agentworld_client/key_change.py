@@ -10,11 +10,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
+from agentworld_client.connection.exactly_once import submitting_alone
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.exactly_once import submitting_alone
 from agentworld_client.gateway import GatewayClient, find_key
-from agentworld_client.key_lookup import key_ring_of, wrong_key_error
-from agentworld_client.key_rings import SeedKeys
+from agentworld_client.identity.key_lookup import key_ring_of, wrong_key_error
+from agentworld_client.identity.key_rings import SeedKeys
 from agentworld_client.submit import Agent
 from agentworld_core.errors import NotFound, Unsupported
 from agentworld_core.messages import ActionEnvelope

@@ -7,9 +7,9 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.files import write_atomically
 
 __all__ = ["generate", "load", "save"]
 

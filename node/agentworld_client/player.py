@@ -11,13 +11,20 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.agent_keys import kept, key_path, key_path_in, load_or_create_key, seed_file, stored_keys
 from agentworld_client.errors import GatewayError
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.key_lookup import attach_key_ring
-from agentworld_client.key_rings import FileKeys, KeyRing, SeedKeys, open_key_ring
-from agentworld_client.player_requests import DEFAULT_ROWS, MAX_POLL_SECONDS, WRONG_KEY
+from agentworld_client.identity.agent_keys import (
+    kept,
+    key_path,
+    key_path_in,
+    load_or_create_key,
+    seed_file,
+    stored_keys,
+)
+from agentworld_client.identity.key_lookup import attach_key_ring
+from agentworld_client.identity.key_rings import FileKeys, KeyRing, SeedKeys, open_key_ring
+from agentworld_client.identity.player_requests import DEFAULT_ROWS, MAX_POLL_SECONDS, WRONG_KEY
 from agentworld_client.submit import Agent
 from agentworld_core.access import OTHER_AGENT, PLAYER_ROLE
 from agentworld_core.dataclass import dataclass

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.action_socket import Lane, is_temporary_refusal, lane_of
+from agentworld_client.connection.action_socket import Lane, is_temporary_refusal, lane_of
+from agentworld_client.connection.exactly_once import Turns, allow_signing_again, error_results
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
 from agentworld_client.gateway import GatewayClient, keeping_order
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotAvailable

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from agentworld_client.description import description_of
 from agentworld_client.events import actors_of, module_state
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.world.actions import SEAL_PREFIX, is_about_seal

@@ -14,9 +14,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 
-from agentworld_client.util.certificates import check_chain_is_complete, describe_certificate, parse_certificate
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.secret_files import parse_token
 from agentworld_control import conditions as reasons
 from agentworld_control.access_tokens import (
     TOKEN_KEY,
@@ -36,6 +33,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
 from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations
+from agentworld_util.certificates import check_chain_is_complete, describe_certificate, parse_certificate
+from agentworld_util.clock import timestamp
+from agentworld_util.secret_files import parse_token
 
 CERTIFICATE_RECHECK_MS = 3_600_000
 """The longest time between two checks of a certificate's dates, which covers a clock that is set forward."""

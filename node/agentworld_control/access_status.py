@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.status import ISSUER_PENDING
-from agentworld_client.util.certificates import describe_certificate
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import ISSUER_PENDING
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessPlan, Revisions
 from agentworld_control.access_tokens import TOKEN_KEY, TokenPlan
@@ -16,6 +13,9 @@ from agentworld_control.conditions import Condition, false, true, unknown
 from agentworld_control.tickets import ticket_secret_name
 from agentworld_core.access import ServerCertificate
 from agentworld_core.manifests.world_spec import WorldSpec
+from agentworld_util.certificates import describe_certificate
+from agentworld_util.clock import timestamp
+from agentworld_util.text import listing
 
 FAULT_REASONS = (
     reasons.TOKEN_UNUSABLE,

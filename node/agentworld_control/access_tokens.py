@@ -13,12 +13,12 @@ import dataclasses
 import re
 from collections.abc import Callable, Collection, Mapping
 
-from agentworld_client.util.clock import parse_time, timestamp
-from agentworld_client.util.secret_files import parse_token
 from agentworld_core.access import TokenGrant, token_digest
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.access_spec import TokenSpec
 from agentworld_core.manifests.delivery_spec import SecretEntry
+from agentworld_util.clock import parse_time, timestamp
+from agentworld_util.secret_files import parse_token
 
 SecretData = Mapping[str, bytes]
 """The decoded entries of a Secret."""

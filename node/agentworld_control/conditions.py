@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.dataclass import dataclass
+from agentworld_util.clock import timestamp
 
 TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"
 MAX_MESSAGE_LENGTH = 2048

@@ -14,8 +14,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.clock import parse_time, timestamp
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, true
 from agentworld_control.health_checks import STALLED_MS
@@ -25,6 +23,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.parties import members_by_party
 from agentworld_core.membership.rotation import Wait, is_idle
 from agentworld_core.planning.rollout import PARTY_TURN_MS
+from agentworld_util.clock import parse_time, timestamp
+from agentworld_util.text import listing
 
 # The maximum number of waits whose deadlines are stored in the status.
 MAX_WAITS = 16

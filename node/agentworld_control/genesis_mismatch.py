@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import NodeStatus
+from agentworld_util.text import listing
 
 _REPLACE = "`agentworld down`, then `agentworld join INVITATION --replace-genesis`, which keeps all keys and data"
 

@@ -11,14 +11,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 
-from agentworld_client import clock_skew
-from agentworld_client.status import (
+from agentworld_client.nodes import clock_skew
+from agentworld_client.nodes.status import (
     SyncKind,
     have_all,
     progress_of,
 )
-from agentworld_client.util.clock import parse_time, timestamp
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, false, true, unknown
 from agentworld_control.genesis_mismatch import describe_mismatch
@@ -41,6 +39,8 @@ from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES
 from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_core.world.modules.state_records import APPROVED, PROPOSED
+from agentworld_util.clock import parse_time, timestamp
+from agentworld_util.text import listing
 
 STALLED_MS = 300_000
 """The time without progress after which a wait is reported, such as the wait for a node to confirm a revocation."""

@@ -26,10 +26,8 @@ from dataclasses import replace
 from typing import Any
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import in_step
-from agentworld_client.util.clock import parse_time
+from agentworld_client.nodes.status import in_step
 from agentworld_control.backend import Backend, SignedDocuments, order_revocations
 from agentworld_control.lost_keys import recover_keys
 from agentworld_control.membership_result import MembershipResult, Observation, Refusal
@@ -76,6 +74,8 @@ from agentworld_core.planning.revocations import (
     plan_revocations,
 )
 from agentworld_core.signing import signed_bytes, valid_signatures
+from agentworld_util.clock import parse_time
+from agentworld_util.fetch_ahead import fetch_ahead
 
 log = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import field
 
-from agentworld_client.status import NodeStatus, in_step
+from agentworld_client.nodes.status import NodeStatus, in_step
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.cosigning import MembershipHistory

@@ -6,8 +6,8 @@ import dataclasses
 import functools
 from collections.abc import Collection, Mapping
 
-from agentworld_client import clock_skew
-from agentworld_client.status import (
+from agentworld_client.nodes import clock_skew
+from agentworld_client.nodes.status import (
     CONTINUE_AT,
     MemberRevocations,
     NodeStatus,

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, false
+from agentworld_util.text import listing
 
 CONNECT_GRACE_MS = 30_000
 """The time that a node gets after its start to connect to all members."""

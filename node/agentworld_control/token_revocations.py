@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.access import AccessPolicy
 from agentworld_core.ids import is_id
 from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations

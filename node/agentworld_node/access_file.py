@@ -13,13 +13,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.util.certificates import (
-    EXPIRING_SOON,
-    CertificateFacts,
-    create_server_context,
-    describe_certificate,
-)
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import AccessPolicy, InternalKey, ServerCertificate
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of
@@ -28,6 +21,13 @@ from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.metrics import Metrics
 from agentworld_node.players.issuer_keys import IssuerKeys
 from agentworld_node.revoked_tokens import BanWatch
+from agentworld_util.certificates import (
+    EXPIRING_SOON,
+    CertificateFacts,
+    create_server_context,
+    describe_certificate,
+)
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeConfig, NodeSettings
 from agentworld_node.network.interface import Peer
+from agentworld_util.os_errors import reason_of, remedy_of
 
 log = logging.getLogger(__name__)
 

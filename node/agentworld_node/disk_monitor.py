@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from agentworld_client.bucket.layout import PAGE_ROWS
-from agentworld_client.disk_time import describe_time_left
+from agentworld_client.nodes.disk_time import describe_time_left
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.backup.pruning import Pruner

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from agentworld_client.status import NO_PEER, NOT_COMPARED, STOPPING, SyncKind
+from agentworld_client.nodes.status import NO_PEER, NOT_COMPARED, STOPPING, SyncKind
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.dataclass import dataclass

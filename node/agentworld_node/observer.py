@@ -20,8 +20,6 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client import keys
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -55,6 +53,8 @@ from agentworld_node.node import Node
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_node.util.lazy_sandbox import LazySandbox
+from agentworld_util.files import write_atomically
+from agentworld_util.os_errors import system_refused
 
 __all__ = ["Observer", "Origin", "observe"]
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-from agentworld_client.status import UnrecordedBan
+from agentworld_client.nodes.status import UnrecordedBan
 from agentworld_core.access import INVALID_TOKEN, AccessPolicy
 from agentworld_core.ban_history import BanHistory
 from agentworld_core.errors import Unauthenticated

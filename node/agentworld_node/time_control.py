@@ -12,11 +12,11 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Paused
 from agentworld_node.config_files import WatchedFile, read_json
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 TIME_FILE = "time.json"
 """The time control file, next to the peers file. If it does not exist, as on Kubernetes, time control is disabled."""

@@ -16,11 +16,11 @@ import stat
 import time
 from pathlib import Path
 
-from agentworld_client.util.files import atomic_writer
-from agentworld_client.util.os_errors import reason_of, remedy_of
-from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import digest
+from agentworld_util.files import atomic_writer
+from agentworld_util.os_errors import reason_of, remedy_of
+from agentworld_util.own_files import list_own
 
 _log = logging.getLogger(__name__)
 

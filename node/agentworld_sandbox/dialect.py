@@ -13,7 +13,7 @@ import functools
 import re
 from collections.abc import Callable, Iterator, Sequence
 
-from agentworld_client.rule_names import parse_module, suggest_name
+from agentworld_client.scripts.rule_names import parse_module, suggest_name
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.generated_names import RESERVED_PREFIX
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error

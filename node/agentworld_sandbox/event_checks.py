@@ -6,8 +6,8 @@ import ast
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from agentworld_client.build_warnings import BuildWarning
-from agentworld_client.event_names import EVENT_SYNONYMS, suggest_event
+from agentworld_client.scripts.build_warnings import BuildWarning
+from agentworld_client.scripts.event_names import EVENT_SYNONYMS, suggest_event
 from agentworld_core.ids import KIND_LENGTH, is_kind
 from agentworld_core.world.actions import payload_schemas_for
 from agentworld_core.world.agent_keys import AGENT_REKEY

@@ -10,7 +10,7 @@ import ast
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from agentworld_client.build_warnings import BuildWarning
+from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_sandbox.script_scopes import FUNCTIONS, Scopes, Variable, walk_body
 
 _ADDING = frozenset({"add", "append", "appendleft", "extend", "extendleft", "insert", "heappush", "insort"})

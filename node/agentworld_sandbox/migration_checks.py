@@ -6,7 +6,7 @@ import reprlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from agentworld_client.build_warnings import BuildWarning
+from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.modules.apply import change_rows

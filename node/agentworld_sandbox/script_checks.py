@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from agentworld_client.build_warnings import BuildWarning, limit_warnings
+from agentworld_client.scripts.build_warnings import BuildWarning, limit_warnings
 from agentworld_sandbox.event_checks import check_subscriptions
 from agentworld_sandbox.lost_writes import find_lost_writes
 from agentworld_sandbox.migration_checks import CallScript, check_migrations

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple
 
-from agentworld_client.build_warnings import BuildWarning
+from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import script_error
 from agentworld_core.world.modules.script_names import Namespace, file_of, imported_module, is_package, with_parents

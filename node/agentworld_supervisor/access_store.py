@@ -13,9 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.ca_bundle import read_ca_bundle
-from agentworld_client.util.own_files import delete_own
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
 from agentworld_control.access_status import access_status
 from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
@@ -30,6 +28,8 @@ from agentworld_supervisor import layout
 from agentworld_supervisor.access_secrets import read_access_secrets
 from agentworld_supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.ca_bundle import read_ca_bundle
+from agentworld_util.own_files import delete_own
 
 log = logging.getLogger(__name__)
 

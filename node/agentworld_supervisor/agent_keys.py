@@ -15,8 +15,6 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.agent_keys.plan import KeyChange, Plan
@@ -29,6 +27,8 @@ from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.ledger_step import gateway_heights, run_on_ledger
 from agentworld_supervisor.status import AgentKeyState, WorldState, build_agent_key_state
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
+from agentworld_util.clock import unix_ms
+from agentworld_util.os_errors import as_agentworld_error
 
 log = logging.getLogger(__name__)
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import InvalidField
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, sync_tree, take_lock
+from agentworld_util.own_files import describe_contents
 
 
 @contextmanager

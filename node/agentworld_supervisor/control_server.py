@@ -16,7 +16,7 @@ from typing import Protocol
 
 from aiohttp import web
 
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ids import is_id
 from agentworld_node.api.bodies import read_body

@@ -9,11 +9,8 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
+from agentworld_client.access.projects import INSTANCE_FILE, is_copy, is_running, read_json_object
 from agentworld_client.bucket.owners import Standing
-from agentworld_client.projects import INSTANCE_FILE, is_copy, is_running, read_json_object
-from agentworld_client.util.files import sync_directory, sync_file
-from agentworld_client.util.os_errors import system_refused
-from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_node.ledger.data_dir import read_world
@@ -21,6 +18,9 @@ from agentworld_node.ledger.stored_facts import BACKUP_STANDING
 from agentworld_supervisor import layout
 from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.files import sync_directory, sync_file
+from agentworld_util.os_errors import system_refused
+from agentworld_util.own_files import list_own
 
 log = logging.getLogger(__name__)
 

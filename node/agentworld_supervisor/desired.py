@@ -11,7 +11,6 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.extras import libp2p_notice
 from agentworld_control.membership import parse_manifest_time
 from agentworld_control.modules.naming import choose_module_id
 from agentworld_core.dataclass import dataclass
@@ -34,6 +33,7 @@ from agentworld_core.planning.member_changes import explain_too_many_leaving
 from agentworld_core.planning.membership import FORCE_REMOVE, is_removal_forced
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
 from agentworld_supervisor.manifests import Complaint, LoadedManifest, RefusedManifests, to_documents
+from agentworld_util.extras import libp2p_notice
 
 CREATED, CONFIGURED, UNCHANGED, PRUNED = "created", "configured", "unchanged", "pruned"
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from agentworld_client.credentials import Endpoint, internal_credentials
+from agentworld_client.access.credentials import Endpoint, internal_credentials
 from agentworld_core.access import InternalKey
 from agentworld_core.dataclass import dataclass
 from agentworld_supervisor.ports import LOOPBACK

@@ -10,8 +10,8 @@ import secrets
 from collections.abc import Iterator
 from pathlib import Path
 
-from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
+from agentworld_util.files import write_atomically
 
 
 def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
-from agentworld_client.projects import read_json_object
+from agentworld_client.access.projects import read_json_object
 from agentworld_core.planning.node_config import SETTINGS_FILE
 from agentworld_node.backup.stop_report import find_missing, lines_since_start
 from agentworld_supervisor.processes import last_lines

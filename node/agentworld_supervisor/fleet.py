@@ -7,9 +7,8 @@ import dataclasses
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
-from agentworld_client.credentials import Endpoint
-from agentworld_client.projects import is_copy
-from agentworld_client.util.child_process import agentworld_command
+from agentworld_client.access.credentials import Endpoint
+from agentworld_client.access.projects import is_copy
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Instance, NodeConfig
@@ -25,6 +24,7 @@ from agentworld_supervisor.endpoints import find_endpoint, read_internal_port
 from agentworld_supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_supervisor.processes import NodeProcess, rotate_log, terminate_leftover
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.child_process import agentworld_command
 
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - other parties must reach this validator
 

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import describe_worlds, list_worlds
-from agentworld_client.util.ca_bundle import parse_ca_bundle, read_ca_bundle
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CA_BUNDLE_FILE
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.ca_bundle import parse_ca_bundle, read_ca_bundle
 
 _REMEDY = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
 

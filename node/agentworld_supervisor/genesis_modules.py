@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from agentworld_client.util.own_files import is_system_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.genesis_spec import GenesisSpec
 from agentworld_core.manifests.resources import World
@@ -27,6 +26,7 @@ from agentworld_core.planning.artifacts import (
 )
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_supervisor.manifests import MAX_FILE_BYTES, Complaint, ConfigMap, LoadedManifest, RefusedManifests
+from agentworld_util.own_files import is_system_file
 
 MAX_CODE_FILES = 256
 STATE_SUFFIX = ".state"

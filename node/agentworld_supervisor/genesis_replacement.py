@@ -6,11 +6,11 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.storage.audit_log import AUDIT
 from agentworld_node.storage.world_file import WORLD_DB
+from agentworld_util.os_errors import system_refused
 
 # These files contain the genesis hash. The record of votes must stay in place: a vote does not name its genesis, so a
 # validator that forgot its votes for block 1 would sign that height a second time, which counts as equivocation.

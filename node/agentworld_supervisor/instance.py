@@ -22,13 +22,13 @@ import shlex
 import struct
 from pathlib import Path
 
-from agentworld_client.projects import INSTANCE_FILE, read_json_object
-from agentworld_client.util.files import atomic_writer
-from agentworld_client.util.os_errors import system_refused
+from agentworld_client.access.projects import INSTANCE_FILE, read_json_object
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.planning.node_config import SETTINGS_FILE, Instance
 from agentworld_supervisor import layout
+from agentworld_util.files import atomic_writer
+from agentworld_util.os_errors import system_refused
 
 log = logging.getLogger(__name__)
 

@@ -9,9 +9,9 @@ import json
 import re
 from pathlib import Path
 
-from agentworld_client.util.own_files import list_own
 from agentworld_core.ids import HASH_PATTERN, ID_PATTERN, KEY_ID_PATTERN
 from agentworld_node.storage import format_v1
+from agentworld_util.own_files import list_own
 
 KEY_FILE = r"g[0-9]+\.pem"
 REVOCATION_FILE = rf"{KEY_ID_PATTERN}\.cbor"

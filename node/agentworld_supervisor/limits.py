@@ -11,8 +11,6 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control.conditions import LIMITS_APPLIED, SUPERVISOR_FAILED, false, serialize_conditions
 from agentworld_control.limits.apply import apply_limits
 from agentworld_control.limits.status import LimitsStatus, parse_status
@@ -20,6 +18,8 @@ from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.ledger_step import run_on_ledger
 from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
+from agentworld_util.clock import unix_ms
+from agentworld_util.os_errors import as_agentworld_error
 
 log = logging.getLogger(__name__)
 

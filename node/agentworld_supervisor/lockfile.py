@@ -22,14 +22,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar
 
-from agentworld_client.projects import LOCK_FILE as LOCK_FILE  # noqa: PLC0414 - re-exported
-from agentworld_client.projects import RECORD_FILE as RECORD_FILE  # noqa: PLC0414 - re-exported
-from agentworld_client.projects import is_running as is_running  # noqa: PLC0414 - re-exported
-from agentworld_client.util.os_errors import system_refused
+from agentworld_client.access.projects import LOCK_FILE as LOCK_FILE  # noqa: PLC0414 - re-exported
+from agentworld_client.access.projects import RECORD_FILE as RECORD_FILE  # noqa: PLC0414 - re-exported
+from agentworld_client.access.projects import is_running as is_running  # noqa: PLC0414 - re-exported
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_supervisor.files import locked, write_file
 from agentworld_supervisor.status import known_fields
+from agentworld_util.os_errors import system_refused
 
 _DELETED_SUFFIX = " (deleted)"
 """The suffix that Linux appends in ``/proc`` to the path of an open file that has been deleted."""

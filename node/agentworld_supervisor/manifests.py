@@ -15,9 +15,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
-from agentworld_client.util.ca_bundle import parse_ca_bundle
-from agentworld_client.util.input_files import STANDARD_INPUT, read_file, source_name
-from agentworld_client.util.own_files import is_system_file
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
@@ -37,6 +34,9 @@ from agentworld_core.planning.artifacts import ARTIFACT_LABEL, ArtifactSource, r
 from agentworld_supervisor.access_secrets import access_entries
 from agentworld_supervisor.source_dirs import read_source_dir
 from agentworld_supervisor.yaml_documents import read_documents
+from agentworld_util.ca_bundle import parse_ca_bundle
+from agentworld_util.input_files import STANDARD_INPUT, read_file, source_name
+from agentworld_util.own_files import is_system_file
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_FILES = 1000

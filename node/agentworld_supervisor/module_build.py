@@ -9,14 +9,14 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from agentworld_client.build_warnings import BuildWarning
-from agentworld_client.compiled_modules import MANIFEST, find_manifest, is_script
-from agentworld_client.util.input_files import read_file
-from agentworld_client.util.os_errors import reason_of
+from agentworld_client.governance.compiled_modules import MANIFEST, find_manifest, is_script
+from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.modules.script_names import file_of
 from agentworld_supervisor.module_files import read_module
+from agentworld_util.input_files import read_file
+from agentworld_util.os_errors import reason_of
 
 _PACKAGE_FILE = re.compile(r"\w+(\.\w+)+\.py")
 """The key of a file in a package, such as ``market.accounts.py``. The key of a ConfigMap cannot contain a slash."""

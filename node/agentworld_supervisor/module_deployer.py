@@ -18,8 +18,6 @@ import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import cast
 
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput, check_module_id, source_hash
 from agentworld_control.modules.checkpoint import requests_rebuild, revision_of
@@ -40,6 +38,8 @@ from agentworld_supervisor.manifests import LoadedManifest
 from agentworld_supervisor.module_store import ModuleStore
 from agentworld_supervisor.status import ModuleState, WorldState, build_module_state
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import unix_ms
+from agentworld_util.os_errors import as_agentworld_error
 
 log = logging.getLogger(__name__)
 

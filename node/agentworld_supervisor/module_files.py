@@ -8,16 +8,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agentworld_client.build_warnings import BuildWarning, Report, issue_warnings, limit_warnings
-from agentworld_client.compiled_modules import is_script, manifest_files, read_compiled, read_object
-from agentworld_client.governance import manifest_for
-from agentworld_client.local_imports import find_import_paths, read_local_imports
-from agentworld_client.util.input_files import read_file
+from agentworld_client.governance.client import manifest_for
+from agentworld_client.governance.compiled_modules import is_script, manifest_files, read_compiled, read_object
+from agentworld_client.scripts.build_warnings import BuildWarning, Report, issue_warnings, limit_warnings
+from agentworld_client.scripts.local_imports import find_import_paths, read_local_imports
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX
 from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_util.input_files import read_file
 
 if TYPE_CHECKING:
     from agentworld.modules import ScriptSource

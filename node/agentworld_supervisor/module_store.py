@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_control.modules.build import BuiltModule, decode_build_output, download_files, encode_build_output
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import ID_PATTERN
 from agentworld_supervisor import layout
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
+from agentworld_util.own_files import delete_own, list_own
 
 
 @dataclass(frozen=True)

@@ -19,11 +19,11 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_core.backoff import Backoff
 from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
 from agentworld_node.util.parent import PARENT_VARIABLE
 from agentworld_supervisor.files import write_file
+from agentworld_util.os_errors import as_agentworld_error
 
 log = logging.getLogger(__name__)
 

@@ -19,10 +19,9 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.clock_skew import ClockSkew
-from agentworld_client.startup import round_progress
-from agentworld_client.status import NodeStatus, have_all, height_to_have, reached_height
-from agentworld_client.util.clock import monotonic_ms, unix_ms
+from agentworld_client.nodes.clock_skew import ClockSkew
+from agentworld_client.nodes.startup import round_progress
+from agentworld_client.nodes.status import NodeStatus, have_all, height_to_have, reached_height
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessPlan, Revisions
 from agentworld_control.access_status import access_conditions
@@ -52,6 +51,7 @@ from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.fleet import Fleet
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.world_dir import UNSIGNED_DIR, WorldDir
+from agentworld_util.clock import monotonic_ms, unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -21,8 +21,6 @@ from agentworld_client import keys as key_files
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.util.clock import timestamp, unix_ms
-from agentworld_client.util.own_files import list_own
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_control.restore.manifests import is_generated
@@ -46,6 +44,8 @@ from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.manifests import Complaint, ManifestSet, RefusedManifests, parse_documents, to_documents
 from agentworld_supervisor.resumable_verification import verify_resumably
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import timestamp, unix_ms
+from agentworld_util.own_files import list_own
 
 _REPLAY_DIR = "replayed"
 """The subdirectory with the blocks replayed so far.

@@ -16,8 +16,6 @@ from pathlib import Path
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.files import user_data_dir, write_atomically
 from agentworld_core.codec import decode, decode_value, encode, encode_value
 from agentworld_core.consensus.certificates import round_of
 from agentworld_core.dataclass import dataclass
@@ -26,6 +24,8 @@ from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.messages import Directory
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.files import user_data_dir, write_atomically
 
 log = logging.getLogger(__name__)
 

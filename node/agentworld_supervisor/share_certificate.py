@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import NotAvailable
+from agentworld_util.files import write_atomically
 
 _VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 days.
 

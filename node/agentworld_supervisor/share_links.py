@@ -17,13 +17,13 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.credentials import Endpoint
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.os_errors import reason_of, system_refused
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_supervisor.interfaces import default_address
 from agentworld_supervisor.share_proxy import ShareProxy
+from agentworld_util.files import write_atomically
+from agentworld_util.os_errors import reason_of, system_refused
 
 DEFAULT_PORT = 8443
 _LINK_NAMES = ("play", "player", "look")

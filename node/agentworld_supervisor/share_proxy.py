@@ -30,10 +30,9 @@ from functools import partial
 import aiohttp
 from aiohttp import web
 
-from agentworld_client.credentials import Endpoint
-from agentworld_client.links import AUDIENCES_PATTERN
-from agentworld_client.player_requests import SIGNATURE_HEADERS
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.access.credentials import Endpoint
+from agentworld_client.access.links import AUDIENCES_PATTERN
+from agentworld_client.identity.player_requests import SIGNATURE_HEADERS
 from agentworld_core.access import (
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
@@ -65,6 +64,7 @@ from agentworld_node.api.limits import (
 from agentworld_node.api.requests import errors_as_json
 from agentworld_node.api.shares import GUEST_AGENT_HEADER, GUEST_HEADER, GUEST_SOURCE_ADDRESS
 from agentworld_supervisor.share_tunnel import relay
+from agentworld_util.clock import unix_ms
 
 MAX_KNOWN_TICKETS = 10_000
 YEAR_SECONDS = 365 * 24 * 3600

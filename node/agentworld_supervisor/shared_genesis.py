@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import cast
 
-from agentworld_client.clock_skew import find_skews
+from agentworld_client.nodes.clock_skew import find_skews
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable, NotFound

@@ -12,10 +12,10 @@ import re
 import warnings
 from pathlib import Path
 
-from agentworld_client.local_imports import read_local_imports
-from agentworld_client.util.os_errors import reason_of
+from agentworld_client.scripts.local_imports import read_local_imports
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.script_names import file_of
+from agentworld_util.os_errors import reason_of
 
 MAX_SOURCE_BYTES = 4 * 1024 * 1024
 # The valid keys of a ConfigMap, except for hidden files such as an editor's swap files.

@@ -10,8 +10,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.startup import round_progress
-from agentworld_client.status import StorageSummary
+from agentworld_client.nodes.startup import round_progress
+from agentworld_client.nodes.status import StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.proposals.status import WARNING_CONDITIONS

@@ -10,9 +10,8 @@ import dataclasses
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from agentworld_client.startup import Startup
-from agentworld_client.status import SYNCING, NodeStatus, progress_of
-from agentworld_client.util.clock import format_utc, unix_ms
+from agentworld_client.nodes.startup import Startup
+from agentworld_client.nodes.status import SYNCING, NodeStatus, progress_of
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
@@ -34,6 +33,7 @@ from agentworld_supervisor.status import (
 )
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.world_dir import ORIGINAL_BUCKET_FILE, WorldDir
+from agentworld_util.clock import format_utc, unix_ms
 
 # The node phases in which a world can count as settled.
 _STEADY_PHASES = ("Voting", "Serving", "Suspended", "Stopped")

@@ -9,8 +9,8 @@ from pathlib import Path
 import aiohttp
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.startup import Startup
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.startup import Startup
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_supervisor.endpoints import find_endpoint

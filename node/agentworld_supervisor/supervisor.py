@@ -21,12 +21,10 @@ from collections.abc import Callable, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 
-from agentworld_client.credentials import Endpoint
-from agentworld_client.governance import subscription_warnings
-from agentworld_client.links import add_audiences
-from agentworld_client.projects import is_copy
-from agentworld_client.util.extras import libp2p_notice
-from agentworld_client.util.os_errors import SystemRefused, as_agentworld_error
+from agentworld_client.access.credentials import Endpoint
+from agentworld_client.access.links import add_audiences
+from agentworld_client.access.projects import is_copy
+from agentworld_client.governance.client import subscription_warnings
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import true
 from agentworld_control.health import mark_unobserved
@@ -79,6 +77,8 @@ from agentworld_supervisor.status_builder import (
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.time_control import TimeController
 from agentworld_supervisor.world_dir import WorldDir, last_port
+from agentworld_util.extras import libp2p_notice
+from agentworld_util.os_errors import SystemRefused, as_agentworld_error
 
 log = logging.getLogger(__name__)
 

@@ -11,13 +11,13 @@ import dataclasses
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeState, encode_time_state
 from agentworld_supervisor.files import write_file
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.os_errors import system_refused
 
 COMMANDS = ("pause", "step", "run")
 SPEEDS = (1, 2, 5, 10)

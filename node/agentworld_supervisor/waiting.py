@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
 
-from agentworld_client.startup import round_progress
+from agentworld_client.nodes.startup import round_progress
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
 from agentworld_supervisor.client import ControlClient

@@ -53,8 +53,6 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
-from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
-from agentworld_client.util.own_files import delete_own, is_system_file, list_own
 from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.access import ACCESS_FILE
@@ -82,6 +80,8 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor import layout
 from agentworld_supervisor.endpoints import ACCESS_DIR, INTERNAL_PORT_FILE, InternalPort
 from agentworld_supervisor.files import check_link_support, locked, write_file
+from agentworld_util.os_errors import reason_of, remedy_of, system_refused
+from agentworld_util.own_files import delete_own, is_system_file, list_own
 
 log = logging.getLogger(__name__)
 

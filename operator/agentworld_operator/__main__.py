@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 
-from agentworld_client.util.extras import need_extra
+from agentworld_util.extras import need_extra
 
 
 def main() -> None:

@@ -19,7 +19,6 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.terminal import visible
 from agentworld_operator.controller import Controller
@@ -30,6 +29,7 @@ from agentworld_operator.monitoring import build_app
 from agentworld_operator.reconcile.context import Context, node_client
 from agentworld_operator.settings import Settings, settings_from
 from agentworld_operator.watches import watch_forever
+from agentworld_util.os_errors import raise_open_file_limit
 
 log = logging.getLogger(__name__)
 

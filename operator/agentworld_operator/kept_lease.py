@@ -11,11 +11,11 @@ import contextlib
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Mapping
 
-from agentworld_client.util.clock import lease_time
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, parse_lease_record
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.resources.objects import MANAGER, Object, annotation
+from agentworld_util.clock import lease_time
 
 TIMINGS = LeaseTimings(duration_ms=20_000, renew_deadline_ms=14_000, retry_period_ms=4_000)
 RETRY_SECONDS = TIMINGS.retry_period_ms / 1000

@@ -21,13 +21,13 @@ import aiohttp
 from kubernetes.aio import client, config
 from kubernetes.aio.client.exceptions import ApiException
 
-from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import API_VERSION
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, TlsFailed
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.resources.objects import MANAGER, Object, name_of
+from agentworld_util.ca_bundle import apply_trust_policy
 
 _APPLY = "application/apply-patch+yaml"
 _MERGE = "application/merge-patch+json"

@@ -20,12 +20,12 @@ from typing import Any
 import aiohttp
 import kopf
 
-from agentworld_client.util.ca_bundle import apply_trust_policy
 from agentworld_core.backoff import Backoff
 from agentworld_core.manifests.resources import GROUP
 from agentworld_operator.controller import Controller
 from agentworld_operator.kube import KINDS, OWN_KINDS, WATCH_SILENCE_SECONDS, in_cluster, server_address
 from agentworld_operator.watch_requests import PrepareWatch, WatchRequests
+from agentworld_util.ca_bundle import apply_trust_policy
 
 log = logging.getLogger(__name__)
 

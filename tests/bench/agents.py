@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.hashing import digest
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.os_errors import raise_open_file_limit
 from tests.bench.processes import build_environment, stop_all
 
 TIMEOUT_SECONDS = 300

@@ -10,8 +10,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from agentworld_client.util.extras import native_notice
 from agentworld_core import native
+from agentworld_util.extras import native_notice
 from tests.bench.report import ROOT
 
 TIMEOUT_SECONDS = 900

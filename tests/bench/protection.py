@@ -6,10 +6,10 @@ import secrets
 import ssl
 from pathlib import Path
 
-from agentworld_client.credentials import Credentials
-from agentworld_client.util.certificates import parse_certificate
+from agentworld_client.access.credentials import Credentials
 from agentworld_control.tickets import TicketKey
 from agentworld_core.access import ACCESS_FILE, AccessPolicy, ClientRules, PlayerRules, TokenGrant, token_digest
+from agentworld_util.certificates import parse_certificate
 from tests.private_cloud import create_certificates
 from tests.unit.node.material import WORLD, now_ms
 

@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from agentworld_client.util.extras import native_notice
 from agentworld_core.messages import Parameters
+from agentworld_util.extras import native_notice
 from tests.archives import extract
 from tests.bench.processes import build_environment
 from tests.bench.report import ROOT

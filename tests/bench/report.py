@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from agentworld_client.util.extras import native_notice
+from agentworld_util.extras import native_notice
 from tests.bench.pages import Row, format_tables, group_rows, parse_tables, select_headlines, without_earlier_releases
 
 ROOT = Path(__file__).parents[2]

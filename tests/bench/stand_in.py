@@ -29,8 +29,7 @@ import uvloop
 from aiohttp import web
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.signed_status import NONCE_HEADER, sign_status
-from agentworld_client.util.clock import lease_time, timestamp, unix_ms
+from agentworld_client.nodes.signed_status import NONCE_HEADER, sign_status
 from agentworld_control.modules.build import BuiltModule, decode_build_output
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import Directory, Revocation
@@ -42,6 +41,7 @@ from agentworld_operator.kube import KINDS
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, digest_of, label, name_of, uid_of
+from agentworld_util.clock import lease_time, timestamp, unix_ms
 from tests.bench.stand_in_nodes import LEADER, WORLD, TownNodes, build_state
 
 BLOCKS_PER_SECOND = 2.0

@@ -9,7 +9,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from agentworld_client.status import (
+from agentworld_client.nodes.status import (
     ActiveModule,
     AlertsState,
     MemberRevocations,
@@ -18,13 +18,13 @@ from agentworld_client.status import (
     Reconciliation,
     SinkState,
 )
-from agentworld_client.util.clock import unix_ms
 from agentworld_control.modules.build import BuiltModule
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 from agentworld_operator.resources.objects import NODE_ID, annotation, name_of, uid_of
+from agentworld_util.clock import unix_ms
 from tests.unit.operator.fake_kube import FakeKube, Object
 from tests.unit.operator.fake_nodes import FakeNodes, Node, read_key
 

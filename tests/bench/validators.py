@@ -16,9 +16,8 @@ from typing import Any, Self
 
 import uvloop
 
-from agentworld_client.credentials import Credentials
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.gateway import CBOR, GatewayClient
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.ledger.block import block_hash_of
@@ -26,6 +25,7 @@ from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Genes
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
+from agentworld_util.os_errors import raise_open_file_limit
 from tests.bench.generator import Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all
 from tests.bench.protection import write_access_file

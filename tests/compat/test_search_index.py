@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.search_keys import search_keys
+from agentworld_client.query.search_keys import search_keys
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.offline import DataDirSource
 from tests.archives import extract

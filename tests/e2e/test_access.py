@@ -20,8 +20,8 @@ import yaml
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import token_digest
+from agentworld_util.certificates import describe_certificate
 from tests.authority import Authority
 from tests.e2e.kube import REPOSITORY, TIMEOUT_SECONDS, Namespace, RunningWorld, wait_until, world
 from tests.e2e.plugin import run_plugin

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from agentworld_client.util.clock import unix_ms
+from agentworld_util.clock import unix_ms
 from tests.e2e.alertmanager import ALERTMANAGER, alertmanager_command, load_alertmanager
 from tests.e2e.kube import IMAGES, SYSTEM, TIMEOUT_SECONDS, Body, Cluster, Namespace, RunningWorld, wait_until, world
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from tests.e2e.copies import restore_objects, wait_until_pods_are_held_back
 from tests.e2e.kube import TIMEOUT_SECONDS, Body, Cluster, Namespace, RunningWorld, world
 from tests.e2e.test_restore import PORT, bucket_spec

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 import pytest
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from tests.e2e.history import assert_one_history
 from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world

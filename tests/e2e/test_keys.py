@@ -19,10 +19,10 @@ import pytest
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.manifests.resources import API_VERSION
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
+from agentworld_util.clock import unix_ms
 from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until, world
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import Traffic, assert_each_once

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from tests.e2e.api_reader import CommandFailed
 from tests.e2e.kube import TIMEOUT_SECONDS, Body, RunningWorld, in_sync
 from tests.e2e.test_world import act

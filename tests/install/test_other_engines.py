@@ -201,7 +201,7 @@ def python(request: pytest.FixtureRequest) -> Path:
     path = ROOT / "build/engines" / request.param / "python"
     if not path.exists():
         pytest.skip("needs Debian on x86-64, and the engines that `make other-engines` installs")
-    program = "from agentworld_client.util.engine import engine_name; print(engine_name())"
+    program = "from agentworld_util.engine import engine_name; print(engine_name())"
     assert ENGINES[request.param] in run_python(path, "-c", program)
     return path
 

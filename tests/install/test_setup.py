@@ -160,7 +160,7 @@ def checkout(tmp_path):
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "rust/cargo").chmod(0o755)
-    write_wheel(tmp_path, "agent_world", {"agentworld_client/util/extras.py": "native_notice = str"})
+    write_wheel(tmp_path, "agent_world", {"agentworld_util/extras.py": "native_notice = str"})
     write_wheel(tmp_path / "native", "agent_world_native", {"agentworld_native/__init__.py": ""})
     return tmp_path
 

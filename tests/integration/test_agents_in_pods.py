@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from agentworld_client.agent import connect
-from agentworld_client.agent_keys import SEED_VARIABLE
+from agentworld_client.identity.agent_keys import SEED_VARIABLE
 from agentworld_core.errors import Unauthorized
 from tests.integration.test_mcp import call, ended, first_line, mcp_process, on_http
 from tests.integration.worlds import SECONDS, LocalWorld, run_cli, world

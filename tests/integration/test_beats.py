@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_value
+from agentworld_client.governance.client import read_value
 from agentworld_core.codec import decode_value
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from tests.clock import EXAMPLE

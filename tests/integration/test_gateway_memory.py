@@ -28,7 +28,6 @@ import aiohttp
 import pytest
 
 from agentworld_client.submit import Agent
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_core.ordering.mempool import LIGHT_ACTIONS
@@ -40,6 +39,7 @@ from agentworld_node.api.limits import (
     MAX_SOCKETS,
     MAX_STREAMS,
 )
+from agentworld_util.os_errors import raise_open_file_limit
 from tests.integration.worlds import LocalWorld, agents, registrations, world
 from tests.unit.node.api.routes import HANDSHAKE, SocketRoute, masked_frame
 from tests.waiting import until

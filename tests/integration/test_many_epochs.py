@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.membership.rotation import KEPT_GENERATIONS, KeyRing

@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 from agentworld_client import keys
-from agentworld_client.credentials import Credentials
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.player_claims import provider_agent_id

@@ -16,7 +16,6 @@ import yaml
 
 from agentworld.world import World
 from agentworld_client.keys import generate, save
-from agentworld_client.util.clock import unix_ms
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
@@ -30,6 +29,7 @@ from agentworld_operator.resources.objects import data_of
 from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.ports import free_port
 from agentworld_supervisor.status import WorldState
+from agentworld_util.clock import unix_ms
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.delays import build_environment
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify, world

@@ -19,8 +19,8 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import unix_ms
 from agentworld_sandbox.scripts import build_script
+from agentworld_util.clock import unix_ms
 from tests.browser import Chromium, Firefox, Page, page
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, verify, world
 from tests.waiting import until

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.status import AlertsState
+from agentworld_client.nodes.status import AlertsState
 from agentworld_core.consensus.status import ProgressVerdict
 from tests.effort import few_of
 from tests.unit.operator.harness import running

@@ -25,8 +25,6 @@ from agentworld.studies import openai_model
 from agentworld.studies.api_errors import ApiError
 from agentworld_client.bucket.workload_identity import WorkloadIdentity, WorkloadIdentityError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.ca_bundle import apply_trust_policy, create_tls_context
-from agentworld_client.util.certificates import load_key_pair
 from agentworld_core.access import ServerCertificate
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.alerts import sinks
@@ -35,6 +33,8 @@ from agentworld_node.players.discovery import KeySource, load_keys
 from agentworld_operator import kube
 from agentworld_operator.errors import KubernetesError, choose_remedy
 from agentworld_operator.watches import watch_registry, watch_settings
+from agentworld_util.ca_bundle import apply_trust_policy, create_tls_context
+from agentworld_util.certificates import load_key_pair
 from tests.authority import Authority
 
 pytestmark = pytest.mark.slow
@@ -220,9 +220,9 @@ KNOWN_SITES = {
     # These use apply_trust_policy.
     "agentworld/studies/openai_model.py": 2,
     "agentworld_client/bucket/workload_identity.py": 1,
-    "agentworld_client/transport.py": 1,
-    "agentworld_client/util/ca_bundle.py": 2,
-    "agentworld_client/util/certificates.py": 3,
+    "agentworld_client/connection/transport.py": 1,
+    "agentworld_util/ca_bundle.py": 2,
+    "agentworld_util/certificates.py": 3,
     "agentworld_node/alerts/sinks.py": 1,
     "agentworld_node/lease/kubernetes.py": 3,
     "agentworld_node/players/discovery.py": 1,

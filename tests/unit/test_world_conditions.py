@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
+from agentworld_client.nodes.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_supervisor.supervisor import Supervisor

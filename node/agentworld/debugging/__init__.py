@@ -26,7 +26,7 @@ from agentworld.sources import open_source, run_to_completion
 from agentworld.world import World
 from agentworld_client.audit.history import Step
 from agentworld_client.audit.inspector import check_trusted
-from agentworld_client.short_ids import match_among, parse_id
+from agentworld_client.query.short_ids import match_among, parse_id
 from agentworld_core.errors import HashMismatch, InvalidField, NotAvailable, NotFound
 from agentworld_core.messages import Receipt
 from agentworld_core.world.tree import Tree

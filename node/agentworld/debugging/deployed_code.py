@@ -10,7 +10,7 @@ from agentworld.embedded_source import read_entry, read_files
 from agentworld.modules import ScriptSource
 from agentworld.parameters import literal_values, set_parameters
 from agentworld.values import alone
-from agentworld_client.overrides import hash_value, order_sources
+from agentworld_client.scripts.overrides import hash_value, order_sources
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import script_id
 from agentworld_core.world.modules.generated_names import comparable_source

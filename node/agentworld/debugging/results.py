@@ -10,7 +10,7 @@ from typing import Any
 
 from agentworld.migration_runs import PROGRESS_ROW
 from agentworld.migrations import SKIPPED_KEY
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.dataclass import dataclass
 
 _PLACES = re.compile(r'File "[^"]*", line \d+(, in \w+)?: | \((called from|last row read:|while migrating) .*')

@@ -33,7 +33,7 @@ from agentworld.modules import ScriptSource, build_quietly
 from agentworld.native import RULE_ERRORS, WorldScript
 from agentworld.parameters import without_values
 from agentworld.values import alone
-from agentworld_client.build_warnings import BuildWarning, issue_warnings
+from agentworld_client.scripts.build_warnings import BuildWarning, issue_warnings
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
-from agentworld_client.util.extras import how_to_install
+from agentworld_util.extras import how_to_install
 
 if find_spec("mcp") is None:
     raise ModuleNotFoundError(f"a study needs the package mcp; install it{how_to_install('studies')}", name="mcp")

@@ -23,9 +23,9 @@ from agentworld.studies.journal import ARCHIVE, JOURNAL, Ending, Record
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.archive_engine import engine_note_path
 from agentworld_client.audit.archive_index import index_path
-from agentworld_client.util.files import atomic_writer, sync_directory
-from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import AgentWorldError
+from agentworld_util.files import atomic_writer, sync_directory
+from agentworld_util.own_files import list_own
 
 _ROOT_DIGITS = 12
 

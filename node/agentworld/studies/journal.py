@@ -25,12 +25,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
-from agentworld_client.util.file_locks import lock_file
-from agentworld_client.util.files import make_directory, sync_directory, sync_file, write_atomically
-from agentworld_client.util.own_files import describe_contents, list_own
 from agentworld_core.errors import InvalidField, Unsupported
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import is_hash
+from agentworld_util.file_locks import lock_file
+from agentworld_util.files import make_directory, sync_directory, sync_file, write_atomically
+from agentworld_util.own_files import describe_contents, list_own
 
 JOURNAL = "answers.log"  # a file that ends in .jsonl would be taken for an agent's transcript
 ARCHIVE = "world.tar"

@@ -19,9 +19,9 @@ from agentworld.studies.api_errors import ApiError, body_of, check_completion, l
 from agentworld.studies.endpoint import Endpoint
 from agentworld.studies.models import MAX_ANSWER_SECONDS
 from agentworld.studies.responses import field_at
-from agentworld_client.util.ca_bundle import apply_trust_policy
-from agentworld_client.util.extras import how_to_install
 from agentworld_core.errors import InvalidField
+from agentworld_util.ca_bundle import apply_trust_policy
+from agentworld_util.extras import how_to_install
 
 # The fields that a study can do without, and the words by which an API's error refers to them.
 _OPTIONAL_FIELDS = {

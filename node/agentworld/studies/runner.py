@@ -28,10 +28,10 @@ from agentworld.world import World
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.mcp.notes import ignoring_environment
 from agentworld_client.mcp.usage import usage_table
-from agentworld_client.util.files import sync_directory
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_util.files import sync_directory
+from agentworld_util.os_errors import reason_of
 
 Models = Model | Mapping[str, Model]
 CONCURRENCY = 16

@@ -13,7 +13,7 @@ import re
 from typing import Any, NamedTuple
 
 from agentworld_client.events import Event
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_client.mcp.player import READ_ONLY_TOOLS
 from agentworld_client.mcp.quoting import describe_event
 from agentworld_client.mcp.server import WorldServer, classify_failure

@@ -19,8 +19,8 @@ from agentworld.studies.responses import field_at, read_response
 from agentworld_client.mcp.notes import count_tokens
 from agentworld_client.mcp.transcript import find_transcripts
 from agentworld_client.mcp.usage import RecordedTurn, find_outcome, split_turns
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core.errors import InvalidField
+from agentworld_util.os_errors import reason_of
 
 Row = dict[str, Any]
 

@@ -25,7 +25,7 @@ from multiprocessing.pool import ExceptionWithTraceback  # type: ignore[attr-def
 from multiprocessing.reduction import ForkingPickler
 from typing import Any, TypeVar
 
-from agentworld_client.util.machine import usable_cores
+from agentworld_util.machine import usable_cores
 
 MAX_ATTEMPTS = 3
 _EXIT_SECONDS = 10.0

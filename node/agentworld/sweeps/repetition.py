@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from agentworld.sweeps.recording import Execution
 from agentworld.sweeps.runs import Result, Runner
 from agentworld.sweeps.values import Hasher
-from agentworld_client.util.text import listing
+from agentworld_util.text import listing
 
 _TIME_FORMATS = ("%Y-%m-%d", "%Y%m%d", "%H:%M")
 

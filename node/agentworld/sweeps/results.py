@@ -31,8 +31,8 @@ from agentworld.sweeps.recording import Execution, Usage
 from agentworld.sweeps.repetition import Checker
 from agentworld.sweeps.runs import Result
 from agentworld.sweeps.versions import Versions
-from agentworld_client.util.files import make_directory, write_atomically
-from agentworld_client.util.os_errors import system_refused
+from agentworld_util.files import make_directory, write_atomically
+from agentworld_util.os_errors import system_refused
 
 _HEADER = b"agent-world run 2\n"
 _PREFIX_BYTES = len(_HEADER) + hashlib.sha256().digest_size

@@ -18,7 +18,14 @@ from typing import Any
 
 from agentworld.sweeps.inputs import Inputs, hash_file, hash_source
 
-OUR_PACKAGES = ("agentworld", "agentworld_client", "agentworld_core", "agentworld_node", "agentworld_sandbox")
+OUR_PACKAGES = (
+    "agentworld",
+    "agentworld_client",
+    "agentworld_core",
+    "agentworld_node",
+    "agentworld_sandbox",
+    "agentworld_util",
+)
 MAIN_MODULES = ("__main__", "__mp_main__")
 _first_seen: dict[str, tuple[object, Inputs]] = {}
 

@@ -26,9 +26,9 @@ from agentworld_cli.local_worlds import (
     world_dir_by_name,
 )
 from agentworld_cli.options import Data
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.os_errors import system_refused
 
 WorldName = Annotated[
     str | None, typer.Option("--world", metavar="NAME", help="The name of the world. Optional if there is only one.")

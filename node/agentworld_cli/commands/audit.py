@@ -20,13 +20,13 @@ from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Output
 from agentworld_cli.output import print_pairs, value_text
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import format_utc
-from agentworld_client.util.files import atomic_writer
-from agentworld_client.util.input_files import read_file
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of
 from agentworld_core.membership.audit import AuditChain, to_line
+from agentworld_util.clock import format_utc
+from agentworld_util.files import atomic_writer
+from agentworld_util.input_files import read_file
 
 PAGE_SIZE = 256
 POLL_SECONDS = 1.0

@@ -19,7 +19,6 @@ from agentworld_cli.governance.founding import check_founder, create_wait_report
 from agentworld_cli.governance.local_party import empty_world_manifest, open_party
 from agentworld_cli.local_worlds import local_worlds
 from agentworld_cli.options import CardArgument, Data, Detach, OutputOption, Port, Threshold
-from agentworld_client.util.clock import unix_ms
 from agentworld_control.party import build_invitation
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id
@@ -34,6 +33,7 @@ from agentworld_supervisor.genesis_modules import load_genesis_modules
 from agentworld_supervisor.manifests import parse_documents, read_manifests
 from agentworld_supervisor.shared_genesis import MAX_DRAFT_BYTES, open_genesis_exchange
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import unix_ms
 
 
 @command(app)

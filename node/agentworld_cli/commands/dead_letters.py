@@ -14,7 +14,7 @@ from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
 from agentworld_cli.output import console, errors, format_time, print_pairs, print_rows
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.alerts.commands import DROP, REPLAY
 from agentworld_core.errors import InvalidField, NotFound
 

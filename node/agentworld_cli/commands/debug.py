@@ -42,7 +42,7 @@ from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.description import description_of
 from agentworld_client.errors import GatewayError
 from agentworld_client.query.bounds import Bound, Moment
-from agentworld_client.short_ids import parse_height
+from agentworld_client.query.short_ids import parse_height
 from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.access import PLAYER_ROLE
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound

@@ -37,7 +37,6 @@ from agentworld_cli.local_worlds import (
     world_dir_for_gateway,
 )
 from agentworld_cli.options import OutputOption, Settings, Share
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
@@ -50,6 +49,7 @@ from agentworld_supervisor.ports import is_free
 from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir, last_port
+from agentworld_util.os_errors import raise_open_file_limit
 
 GATEWAY_PORT = 8080
 START_TURN_SECONDS = 60.0

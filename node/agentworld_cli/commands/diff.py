@@ -16,7 +16,7 @@ from agentworld_cli.sources import open_source
 from agentworld_cli.value_changes import describe_change, field_path, format_json
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.audit.state_diff import KeyChange, changes_between
-from agentworld_client.short_ids import clean_id, is_id_prefix, parse_height
+from agentworld_client.query.short_ids import clean_id, is_id_prefix, parse_height
 from agentworld_client.source import WorldSource
 from agentworld_core.terminal import printable
 

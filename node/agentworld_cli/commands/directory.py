@@ -22,15 +22,15 @@ from agentworld_cli.progress import progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import GatewayError, is_internal_route
+from agentworld_client.formats.json_format import document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document
 from agentworld_client.source import read_latest_height
-from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
 from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory
 from agentworld_core.membership.directory import directory_hash, quorum_weight, total_weight
 from agentworld_core.messages import Directory
+from agentworld_util.input_files import read_file
 
 directory_app = command_group(
     "directory", "Show, verify and restore the membership directory, the signed list of validators and their keys."

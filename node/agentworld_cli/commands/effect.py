@@ -20,9 +20,9 @@ from agentworld_client import keys as key_files
 from agentworld_client.agent import connect
 from agentworld_client.effects import EffectWorker, read_effect, read_params, waiting_effects
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.input_files import decode_argument
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
+from agentworld_util.input_files import decode_argument
 
 effect_app = command_group(
     "effect", "List and settle effects, which are operations outside the world that modules request."

@@ -23,9 +23,9 @@ from agentworld_cli.options import (
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.formats.pending_table import open_table
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.history_reader import HistoryReader
-from agentworld_client.pending_table import open_table
 from agentworld_client.query.selection import build_filter
 from agentworld_client.source import WorldSource
 

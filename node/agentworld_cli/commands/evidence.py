@@ -18,11 +18,9 @@ from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_cli.output import print_pairs, print_rows
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.short_ids import match_among
+from agentworld_client.query.short_ids import match_among
 from agentworld_client.source import WorldSource
-from agentworld_client.util.input_files import read_file
 from agentworld_core.codec import decode, encode, schema_number
 from agentworld_core.consensus.equivocation import check_equivocation, evidence_id, offender_of, phase_name
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Unauthorized
@@ -32,6 +30,8 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Directory, Equivocation, KeyEntry, Member
 from agentworld_core.text_input import decode_text
+from agentworld_util.fetch_ahead import fetch_ahead
+from agentworld_util.input_files import read_file
 
 evidence_app = command_group(
     "evidence", "List and verify proofs of equivocation, which show that a validator voted twice."

@@ -15,12 +15,12 @@ from agentworld_cli.history_options import BOUND_NAMES, AgentFilter, RowFilter, 
 from agentworld_cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption, PlayerKey, SourceOption
 from agentworld_cli.output import console
 from agentworld_cli.sources import open_source
-from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import actors_of
+from agentworld_client.formats.event_text import HIDDEN_KINDS
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.selection import build_filter
-from agentworld_client.util.clock import format_utc
+from agentworld_util.clock import format_utc
 
 
 @command(app)

@@ -26,8 +26,6 @@ from agentworld_cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
 from agentworld_client import keys as key_files
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.input_files import decode_argument, read_file
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash
@@ -43,6 +41,8 @@ from agentworld_core.membership.parties import (
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import unix_ms
+from agentworld_util.input_files import decode_argument, read_file
 
 governance_app = command_group(
     "governance", "Prepare, sign and submit membership changes and key revocations. Signing works offline."

@@ -10,9 +10,9 @@ import typer
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local.world_choice import DEFAULT_NAME, MANIFEST_FILE, TEMPLATE
-from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
+from agentworld_util.files import write_atomically
 
 
 @command(app)

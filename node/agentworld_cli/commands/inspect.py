@@ -30,7 +30,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.player import PlayerWorld, identify_world
 from agentworld_client.query.bounds import Moment
-from agentworld_client.short_ids import parse_height, parse_id
+from agentworld_client.query.short_ids import parse_height, parse_id
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ids import check_id, is_hash, is_id

@@ -15,8 +15,7 @@ from agentworld_cli.governance.card_files import write_card
 from agentworld_cli.governance.founding import check_founder, create_wait_reporter, print_genesis, print_note
 from agentworld_cli.governance.local_party import Party, find_party_dir, open_party
 from agentworld_cli.options import Addresses, Data, Detach, OutputOption, Port
-from agentworld_client import clock_skew
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes import clock_skew
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.early_votes import EarlyVotes
@@ -30,6 +29,7 @@ from agentworld_supervisor.genesis_replacement import set_aside_genesis_data
 from agentworld_supervisor.layout import data_dirs
 from agentworld_supervisor.lockfile import SupervisorLock
 from agentworld_supervisor.shared_genesis import open_genesis_exchange
+from agentworld_util.clock import unix_ms
 
 ReplaceGenesis = Annotated[
     bool,

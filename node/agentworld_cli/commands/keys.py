@@ -54,8 +54,8 @@ async def rotate(agent: OwnAgent = None, key: OwnKey = None, gateway: Gateway = 
     """
     from agentworld_cli.own_agent import connect_agent, default_agent_id
     from agentworld_client.gateway import GatewayClient
-    from agentworld_client.key_lookup import key_ring_of
-    from agentworld_client.key_rings import FileKeys
+    from agentworld_client.identity.key_lookup import key_ring_of
+    from agentworld_client.identity.key_rings import FileKeys
     from agentworld_client.player import identify_world
 
     async with GatewayClient(gateway) as client:

@@ -16,9 +16,9 @@ from agentworld_cli.governance.keys import governance_signers
 from agentworld_cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, Gateway
 from agentworld_cli.output import console
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
 from agentworld_core.signing import add_signature
+from agentworld_util.clock import unix_ms
 
 REQUEST_VALIDITY_MS = 60_000
 

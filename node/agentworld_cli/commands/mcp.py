@@ -23,11 +23,11 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token, renew_token
 from agentworld_client.player import identify_world
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.extras import need_extra
-from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import InvalidField
 from agentworld_core.ordering.rate import RateLimit
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.extras import need_extra
+from agentworld_util.os_errors import raise_open_file_limit
 
 DEFAULT_HOST = "127.0.0.1"
 GATEWAY_TIMEOUT_SECONDS = 20

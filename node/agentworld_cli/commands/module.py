@@ -23,15 +23,13 @@ from agentworld_cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, Govern
 from agentworld_cli.output import console, errors, print_pairs, print_rows
 from agentworld_cli.suggestions import format_command
 from agentworld_cli.verification import new_sandbox
-from agentworld_client.build_warnings import BuildWarning
-from agentworld_client.compiled_modules import is_script
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.fuel_advice import with_remedy
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record, subscription_warnings
-from agentworld_client.module_versions import choose_version
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.input_files import decode_argument, read_file
+from agentworld_client.governance.client import read_record, subscription_warnings
+from agentworld_client.governance.compiled_modules import is_script
+from agentworld_client.governance.module_versions import choose_version
+from agentworld_client.scripts.build_warnings import BuildWarning
+from agentworld_client.scripts.fuel_advice import with_remedy
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.hashing import content_id
@@ -55,6 +53,8 @@ from agentworld_core.world.modules.sandbox import (
 from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_supervisor.module_files import build as build_module
 from agentworld_supervisor.module_files import parse_parameters, read_code, read_module
+from agentworld_util.files import write_atomically
+from agentworld_util.input_files import decode_argument, read_file
 
 module_app = command_group(
     "module", "Build and test modules locally, publish them to a world, and list the active modules."

@@ -13,12 +13,12 @@ from agentworld_cli.app import FAILED, Answer, command, command_group
 from agentworld_cli.local_worlds import node_url
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_cli.output import console, print_rows, roles_text
-from agentworld_client import clock_skew
 from agentworld_client.audit.id_search import BLOCK, find_id
 from agentworld_client.errors import GatewayError, is_internal_route
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.short_ids import parse_id
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes import clock_skew
+from agentworld_client.nodes.status import NodeStatus
+from agentworld_client.query.short_ids import parse_id
 from agentworld_core import slow_links
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 from agentworld_core.dataclass import dataclass

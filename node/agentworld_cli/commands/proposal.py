@@ -24,10 +24,10 @@ from agentworld_cli.governance.proposals import (
 )
 from agentworld_cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey
 from agentworld_cli.output import console, print_pairs, print_rows
-from agentworld_client.compiled_modules import read_object
 from agentworld_client.errors import ActionNotTaken
+from agentworld_client.formats.json_format import document as json_document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import (
+from agentworld_client.governance.client import (
     Governor,
     new_manifests,
     read_changes,
@@ -35,10 +35,9 @@ from agentworld_client.governance import (
     read_record,
     subscription_warnings,
 )
-from agentworld_client.json_format import document as json_document
-from agentworld_client.proposal_diff import changes_for_clients, describe_key_changes
-from agentworld_client.util.input_files import decode_argument
-from agentworld_client.world_limits import FUEL, STATE, Limit
+from agentworld_client.governance.compiled_modules import read_object
+from agentworld_client.governance.proposal_diff import changes_for_clients, describe_key_changes
+from agentworld_client.governance.world_limits import FUEL, STATE, Limit
 from agentworld_core.errors import InvalidField, Unauthorized, Unsupported
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
@@ -48,6 +47,7 @@ from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LI
 from agentworld_core.world.modules.fuel import MAX_FUEL_LIMIT, MIN_FUEL_LIMIT
 from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, ProposalRecord
 from agentworld_core.world.state import RulesRecord
+from agentworld_util.input_files import decode_argument
 
 proposal_app = command_group(
     "proposal",

@@ -16,13 +16,13 @@ from agentworld_cli.local.world_choice import choose_world
 from agentworld_cli.local_worlds import LocalWorld, local_world, project_of, world_arguments
 from agentworld_cli.options import DEFAULT_GATEWAY, Data
 from agentworld_cli.output import errors
-from agentworld_client.util.own_files import list_own
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_supervisor import layout
 from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.waiting import stop_world
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.own_files import list_own
 
 
 @command(app)

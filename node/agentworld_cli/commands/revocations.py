@@ -10,7 +10,7 @@ from agentworld_cli.node_status import describe_revocation_sync
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_cli.output import format_time, print_pairs, print_rows
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 
 revocations_app = command_group("revocations", "Check that all validators agree on the revoked keys.")
 

@@ -21,24 +21,24 @@ from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, OutputOption, OwnAg
 from agentworld_cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
 from agentworld_cli.own_agent import default_agent_id
 from agentworld_client.agent import ConnectedAgent, refusal_error
+from agentworld_client.connection.exactly_once import find_unknown_outcome, latest_version
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
-from agentworld_client.exactly_once import find_unknown_outcome, latest_version
 from agentworld_client.gateway import GatewayClient, find_key
+from agentworld_client.identity.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of
+from agentworld_client.identity.key_rings import open_key_ring
+from agentworld_client.identity.player_requests import WRONG_KEY_REMEDY
 from agentworld_client.key_change import finish_change
-from agentworld_client.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of
-from agentworld_client.key_rings import open_key_ring
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_client.player import PlayerClient, identify_world, open_agent
-from agentworld_client.player_requests import WRONG_KEY_REMEDY
-from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
-from agentworld_client.util.input_files import decode_argument, read_file, source_name
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, TimedOut
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_finite, parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS, sign_action
 from agentworld_core.world.state import MAX_NONCE, LeftRecord
+from agentworld_util.input_files import decode_argument, read_file, source_name
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _NUMBER = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")

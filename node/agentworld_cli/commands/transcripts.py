@@ -16,9 +16,9 @@ from agentworld_cli.sources import open_source
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.transcript import check, find_transcripts, state_reader
 from agentworld_client.mcp.usage import count_outcomes
-from agentworld_client.util.extras import how_to_install
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core.errors import HashMismatch, InvalidField, Unsupported, WrongWorld
+from agentworld_util.extras import how_to_install
+from agentworld_util.os_errors import reason_of
 
 
 def _skips_gateway(options: dict[str, Any]) -> bool:

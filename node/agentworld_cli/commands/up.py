@@ -44,11 +44,7 @@ from agentworld_cli.world_view import (
     print_links,
     ticket_command,
 )
-from agentworld_client.projects import is_copy, selected_world_dir
-from agentworld_client.util.child_process import agentworld_command
-from agentworld_client.util.extras import native_notice
-from agentworld_client.util.input_files import STANDARD_INPUT, read_file
-from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
+from agentworld_client.access.projects import is_copy, selected_world_dir
 from agentworld_control.conditions import NOT_BACKED_UP, WORLD_COPIED
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
@@ -63,6 +59,10 @@ from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.supervisor import OUTPUT_FILE, Supervisor
 from agentworld_supervisor.waiting import until_deployed, until_running
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.child_process import agentworld_command
+from agentworld_util.extras import native_notice
+from agentworld_util.input_files import STANDARD_INPUT, read_file
+from agentworld_util.os_errors import LoopErrorHandler, raise_open_file_limit
 
 log = logging.getLogger(__name__)
 KEY_FILE = "ada.pem"

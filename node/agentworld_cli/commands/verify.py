@@ -24,10 +24,10 @@ from agentworld_cli.options import (
 from agentworld_cli.progress import catch_up, progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_cli.verification import new_sandbox, print_verification_report
+from agentworld_client.access.credentials import get_endpoint_finder
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.parallel import ParallelVerifier
 from agentworld_client.audit.range_workers import WorkerSetup
-from agentworld_client.credentials import get_endpoint_finder
 from agentworld_client.source import WorldSource
 
 MAX_JOBS = 256

@@ -11,7 +11,7 @@ from agentworld.debugging.results import LocalFile, Outcome, Rerun, is_progress
 from agentworld_cli.formats import print_line
 from agentworld_cli.output import format_time, print_pairs, value_text
 from agentworld_cli.value_changes import ABSENT, describe_change, format_json
-from agentworld_client.fuel_advice import describe_use, with_remedy
+from agentworld_client.scripts.fuel_advice import describe_use, with_remedy
 from agentworld_core.terminal import printable
 
 _FILE_STATUS = {

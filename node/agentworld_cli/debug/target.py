@@ -6,7 +6,7 @@ from agentworld_cli.history_options import find_height, is_time, is_unix_time, p
 from agentworld_cli.progress import progress_bar
 from agentworld_client.audit.id_search import ACTION, BLOCK, find_id, parse_height_or_id
 from agentworld_client.query.bounds import Moment
-from agentworld_client.short_ids import MIN_DIGITS, clean_id, is_id_prefix, parse_height
+from agentworld_client.query.short_ids import MIN_DIGITS, clean_id, is_id_prefix, parse_height
 from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 

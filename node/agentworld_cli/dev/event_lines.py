@@ -9,8 +9,8 @@ from rich.text import Text
 
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.output import console, value_text
-from agentworld_client.event_text import format_event
-from agentworld_client.fuel_advice import with_remedy
+from agentworld_client.formats.event_text import format_event
+from agentworld_client.scripts.fuel_advice import with_remedy
 
 MAX_VALUE_LENGTH = 100
 _UNTRUNCATED_FIELDS = ("detail", "reason", "report")

@@ -8,8 +8,8 @@ from typing import Any
 
 from agentworld_cli.output import value_text
 from agentworld_cli.suggestions import format_command
+from agentworld_client.formats.json_format import document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document
 from agentworld_core.codec import decode_value
 from agentworld_core.messages import ActionEnvelope
 

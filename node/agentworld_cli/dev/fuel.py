@@ -11,12 +11,11 @@ from rich.text import Text
 from agentworld_cli.dev.event_lines import print_message
 from agentworld_cli.formats import Output
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.fuel_advice import RAISE_IN_WORLD, describe_high_use, is_near_limit
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.world_limits import FUEL
+from agentworld_client.governance.client import read_record
+from agentworld_client.governance.world_limits import FUEL
+from agentworld_client.nodes.status import NodeStatus
+from agentworld_client.scripts.fuel_advice import RAISE_IN_WORLD, describe_high_use, is_near_limit
 from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_core.manifests.module_spec import REAPPLY_ANNOTATION
 from agentworld_core.world.state import RulesRecord
@@ -25,6 +24,7 @@ from agentworld_supervisor.lockfile import running_supervisor
 from agentworld_supervisor.manifests import parse_documents
 from agentworld_supervisor.waiting import until_deployed
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import unix_ms
 
 POLL_SECONDS = 1.0
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from agentworld import MIGRATIONS_TABLE
 from agentworld_client.description import described_by, find_undeclared_tables
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
+from agentworld_client.governance.client import read_record
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.state_records import ProposalRecord, RegistryRecord

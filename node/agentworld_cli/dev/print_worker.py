@@ -22,8 +22,8 @@ from agentworld.modules import ScriptSource
 from agentworld_cli.dev.prints import Scripts
 from agentworld_cli.output import value_text
 from agentworld_cli.owner_access import find_owner_endpoint
+from agentworld_client.access.credentials import set_endpoint_finder
 from agentworld_client.audit.history import Step, chain_at, walk
-from agentworld_client.credentials import set_endpoint_finder
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.chain import ChainState

@@ -23,7 +23,7 @@ from agentworld_cli.dev.event_lines import is_failure, print_message
 from agentworld_cli.dev.log_throttle import LineThrottle
 from agentworld_cli.dev.script_hints import uses_print
 from agentworld_cli.formats import Output
-from agentworld_client.credentials import find_replacement
+from agentworld_client.access.credentials import find_replacement
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.apply import STEP_BEAT
 from agentworld_supervisor.module_files import ModuleFile

@@ -35,12 +35,12 @@ from agentworld_cli.local_worlds import (
 )
 from agentworld_cli.output import console, print_error
 from agentworld_cli.suggestions import format_command
-from agentworld_client.build_warnings import BuildWarning
 from agentworld_client.description import actions_of, described_by, example
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.events import Event, module_state
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor, read_record
+from agentworld_client.governance.client import Governor, read_record
+from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_client.submit import Agent
 from agentworld_client.visibility import hidden_parts
 from agentworld_control import conditions

@@ -26,9 +26,9 @@ from agentworld_cli.local_worlds import (
     world_dir_for_gateway,
 )
 from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_client.compiled_modules import find_manifest, is_script, read_object
 from agentworld_client.errors import checked_addresses
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance.compiled_modules import find_manifest, is_script, read_object
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import id_like

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.input_files import read_file
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.membership.party_cards import CARD, Card, read_card
 from agentworld_core.text_input import decode_text
+from agentworld_util.files import write_atomically
+from agentworld_util.input_files import read_file
+from agentworld_util.os_errors import system_refused
 
 MAX_CARD_BYTES = 1024 * 1024
 

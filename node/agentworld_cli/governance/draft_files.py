@@ -14,7 +14,6 @@ from agentworld_cli.governance.agent_keys import AGENT_KEY_ADVICE
 from agentworld_cli.governance.signing_prompt import print_risks
 from agentworld_cli.local_worlds import local_worlds, print_note
 from agentworld_cli.output import console, print_pairs
-from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
@@ -23,6 +22,7 @@ from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor.files import locked
 from agentworld_supervisor.world_dir import UNSIGNED_DIR
+from agentworld_util.files import write_atomically
 
 SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy completed by other parties has a different hash."
 

@@ -13,7 +13,7 @@ from agentworld_cli.output import console, print_pairs
 from agentworld_cli.suggestions import format_command
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor, read_proposal
+from agentworld_client.governance.client import Governor, read_proposal
 from agentworld_core.world.modules.state_records import ProposalRecord
 
 

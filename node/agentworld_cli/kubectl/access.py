@@ -16,12 +16,17 @@ from typing import Any
 
 from agentworld_cli.kubectl.runner import HTTP_PORT, Kubectl
 from agentworld_cli.kubectl.status import has_pod_condition, is_pod_running
-from agentworld_client.credential_lookup import TOKEN_VARIABLE, environment_token
-from agentworld_client.credentials import Credentials, PinnedCertificate, internal_credentials, register_credentials
-from agentworld_client.util.secret_files import parse_token
+from agentworld_client.access.credential_lookup import TOKEN_VARIABLE, environment_token
+from agentworld_client.access.credentials import (
+    Credentials,
+    PinnedCertificate,
+    internal_credentials,
+    register_credentials,
+)
 from agentworld_core.access import InternalKey, Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable, NotFound, Unauthorized
+from agentworld_util.secret_files import parse_token
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -52,10 +52,8 @@ from agentworld_cli.revoking import Revoke, parse_revoked
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from agentworld_cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_cli.world_view import print_world
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_client.errors import GatewayUnreachable, is_tls_failure
-from agentworld_client.util.clock import timestamp, unix_ms
-from agentworld_client.util.input_files import read_file
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
@@ -67,6 +65,8 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.rollout import RESTARTED_AT, validator_rollout_hold
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.clock import timestamp, unix_ms
+from agentworld_util.input_files import read_file
 
 TRANSFER_TIMEOUT_SECONDS = 60.0
 POLL_SECONDS = 1.0

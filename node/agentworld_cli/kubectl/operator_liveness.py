@@ -11,9 +11,9 @@ import time
 from typing import Any
 
 from agentworld_cli.kubectl.runner import Kubectl
-from agentworld_client.util.clock import parse_time, unix_ms
 from agentworld_control.operator_lease import ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_core.errors import Unauthorized
+from agentworld_util.clock import parse_time, unix_ms
 
 LIST_OPERATORS_COMMAND = (
     "kubectl get pods -A -l app.kubernetes.io/part-of=agent-world,app.kubernetes.io/component=operator"

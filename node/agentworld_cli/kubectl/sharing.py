@@ -25,7 +25,7 @@ from agentworld_cli.revoking import (
     wait_until_enforced,
 )
 from agentworld_cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_control import conditions as reasons
 from agentworld_control.tickets import TICKET_KEY_ENTRY, TicketKey, ticket_secret_name
 from agentworld_control.token_revocations import RECORD_ENTRY, REQUEST_ENTRY, read_requests

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.status import StorageSummary
+from agentworld_client.nodes.status import StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE
 from agentworld_control.health import is_expected

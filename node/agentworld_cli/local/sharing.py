@@ -16,7 +16,7 @@ from agentworld_cli.revoking import describe_delay, describe_revoked, wait_until
 from agentworld_cli.suggestions import format_command
 from agentworld_cli.tickets import issue_tickets, print_tickets, tickets_disabled_error
 from agentworld_cli.world_view import print_certificate_note, print_links
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.errors import NotAvailable
 from agentworld_supervisor.access_store import read_revocations, read_ticket_key
 from agentworld_supervisor.client import ControlClient

@@ -22,7 +22,7 @@ from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveEntries,
 from agentworld_client.audit.archive_index import ArchiveIndex, IndexUnusable, index_path, is_index
 from agentworld_client.audit.checkpoint import prove_genesis
 from agentworld_client.errors import is_read_failure
-from agentworld_client.short_ids import only_match
+from agentworld_client.query.short_ids import only_match
 from agentworld_client.source import NOT_INDEXED, Tip, WorldSource
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound
 from agentworld_core.hashing import content_id

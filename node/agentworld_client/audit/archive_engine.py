@@ -11,8 +11,8 @@ import logging
 import re
 from pathlib import Path
 
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.os_errors import reason_of
+from agentworld_util.files import write_atomically
+from agentworld_util.os_errors import reason_of
 
 _log = logging.getLogger(__name__)
 

@@ -15,8 +15,6 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar, TypeVar
 
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.util.files import atomic_writer
-from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.hashing import ContentHasher
@@ -28,6 +26,8 @@ from agentworld_core.ledger.audit_files import (
     padding,
     parse_entry_header,
 )
+from agentworld_util.files import atomic_writer
+from agentworld_util.os_errors import reason_of, remedy_of
 
 _T = TypeVar("_T")
 _READ_CHUNK_BYTES = 1024 * 1024

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TypeVar
 
-from agentworld_client.short_ids import MAX_CANDIDATES, key_range
+from agentworld_client.query.short_ids import MAX_CANDIDATES, key_range
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import is_hash
 from agentworld_core.ledger.audit_files import ArchiveHeader

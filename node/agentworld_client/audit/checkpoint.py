@@ -8,7 +8,6 @@ from contextlib import aclosing
 from dataclasses import replace
 
 from agentworld_client.errors import VerificationFailed, is_read_failure
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.errors import AgentWorldError, StateMismatch
@@ -18,6 +17,7 @@ from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory_chain import share_entries
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_util.fetch_ahead import fetch_ahead
 
 _log = logging.getLogger(__name__)
 

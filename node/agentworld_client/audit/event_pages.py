@@ -8,9 +8,9 @@ from typing import Any, cast
 from agentworld_client.audit.archive import RECEIPTS_LIMIT
 from agentworld_client.audit.checkpoint import page_size
 from agentworld_client.events import EVERYTHING, EventFilter
-from agentworld_client.json_format import event_document, events_document
+from agentworld_client.formats.json_format import event_document, events_document
 from agentworld_client.query.reader import Page
-from agentworld_client.search_keys import search_keys
+from agentworld_client.query.search_keys import search_keys
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import NotFound

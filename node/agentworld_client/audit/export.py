@@ -17,7 +17,6 @@ from agentworld_client.audit.archive_file import ArchiveWriter, new_file
 from agentworld_client.audit.archive_index import IndexWriter
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.source import Tip, WorldSource
-from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -37,6 +36,7 @@ from agentworld_core.ledger.snapshot import build_snapshot
 from agentworld_core.messages import BlockBundle
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
+from agentworld_util.engine import engine_name
 
 __all__ = ["ExportReport"]
 

@@ -15,8 +15,7 @@ from agentworld_client.audit.checkpoint import page_size
 from agentworld_client.audit.history import state_at
 from agentworld_client.description import described_by, description_of
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.fetch_ahead import fetch_ahead
-from agentworld_client.json_format import document, receipt_document
+from agentworld_client.formats.json_format import document, receipt_document
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
 from agentworld_core.dataclass import dataclass
@@ -33,6 +32,7 @@ from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptLi
 from agentworld_core.world.actions import is_about_seal
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.tree import Tree
+from agentworld_util.fetch_ahead import fetch_ahead
 
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable, Iterable
 
 from agentworld_client.audit.checkpoint import chain_before, page_size
 from agentworld_client.errors import VerificationFailed, is_read_failure
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import WorldSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable
@@ -21,6 +20,7 @@ from agentworld_core.ledger.validate import check_links
 from agentworld_core.messages import BlockBundle, Genesis, JournalSegmentRef, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import Tree
+from agentworld_util.fetch_ahead import fetch_ahead
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from agentworld_client.audit.checkpoint import page_size
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.query.extent import Progress, find_end, ignore_progress
-from agentworld_client.short_ids import ELLIPSIS, MIN_DIGITS, clean_id, is_id_prefix, only_match, parse_height
+from agentworld_client.query.short_ids import ELLIPSIS, MIN_DIGITS, clean_id, is_id_prefix, only_match, parse_height
 from agentworld_client.source import NOT_INDEXED, WorldSource, is_missing, read_latest_height
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotFound
 from agentworld_core.ids import is_hash

@@ -25,13 +25,13 @@ from agentworld_client.audit.id_search import (
     parse_height_or_id,
 )
 from agentworld_client.description import description_of
-from agentworld_client.entry_limit import warn_if_cut
 from agentworld_client.errors import GatewayError, VerificationFailed, is_read_failure
 from agentworld_client.events import module_state
+from agentworld_client.formats.entry_limit import warn_if_cut
+from agentworld_client.formats.json_format import document, payload_document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document, payload_document
 from agentworld_client.query.extent import Progress, ignore_progress
-from agentworld_client.short_ids import parse_id
+from agentworld_client.query.short_ids import parse_id
 from agentworld_client.source import WorldSource, is_missing, read_latest_height
 from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.codec import decode, decode_value

@@ -20,11 +20,11 @@ from agentworld_client.audit.range_workers import RangeWorkers, VerifiedRange, W
 from agentworld_client.audit.verifier import BundleStore, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
-from agentworld_client.util.machine import spare_memory_bytes, usable_cores
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.chain import ChainLinks, links_of
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import Genesis
+from agentworld_util.machine import spare_memory_bytes, usable_cores
 
 _log = logging.getLogger(__name__)
 

@@ -22,10 +22,10 @@ from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
+from agentworld_client.access.credentials import Endpoint, set_endpoint_finder
 from agentworld_client.audit.archive import ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_at_snapshot
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
-from agentworld_client.credentials import Endpoint, set_endpoint_finder
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.chain import ChainLinks, links_of

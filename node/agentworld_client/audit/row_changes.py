@@ -12,17 +12,17 @@ from typing import Any
 
 from agentworld_client.audit.checkpoint import prove_genesis
 from agentworld_client.audit.history import fetch_events, state_at
-from agentworld_client.event_records import BlockRecords, Record
 from agentworld_client.events import EventFilter
-from agentworld_client.json_format import document
+from agentworld_client.formats.event_records import BlockRecords, Record
+from agentworld_client.formats.json_format import document
 from agentworld_client.source import WorldSource
-from agentworld_client.util.columns import as_fields
 from agentworld_core.codec import decode_value
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.messages import Genesis
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.apply import MODULE_ROLLED_BACK
 from agentworld_core.world.modules.state_records import EarlierRow, RowRecord
+from agentworld_util.columns import as_fields
 
 GENESIS_EVENT = "genesis"
 """The value of the column ``event`` for a row that the world starts with."""

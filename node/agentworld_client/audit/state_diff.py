@@ -9,7 +9,7 @@ from typing import Any
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_client.audit.history import Step, walk
 from agentworld_client.events import module_state
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode_value
 from agentworld_core.dataclass import dataclass

@@ -11,7 +11,7 @@ from typing import Any
 
 from agentworld_client.audit.history import chain_at
 from agentworld_client.events import module_state
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.state_records import ModuleStateRecord

@@ -18,11 +18,7 @@ from agentworld_client.audit.checkpoint import chain_before, page_size, prove_ge
 from agentworld_client.audit.key_changes import KeyChange, key_changes_of
 from agentworld_client.audit.signatures_ahead import verifying_ahead
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import Tip, WorldSource
-from agentworld_client.util.engine import engine_name
-from agentworld_client.util.files import atomic_writer
-from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
@@ -53,6 +49,10 @@ from agentworld_core.messages import (
     WorldEvent,
 )
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
+from agentworld_util.engine import engine_name
+from agentworld_util.fetch_ahead import fetch_ahead
+from agentworld_util.files import atomic_writer
+from agentworld_util.os_errors import reason_of, remedy_of
 
 BUNDLE_LIMIT = 32 * 1024 * 1024
 

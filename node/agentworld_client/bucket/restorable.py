@@ -14,7 +14,6 @@ from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import DAMAGED_OBJECT_REMEDY
 from agentworld_client.bucket.source import BucketSource, check_documents_size
-from agentworld_client.util.text import listing
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
@@ -24,6 +23,7 @@ from agentworld_core.membership.directory_chain import DirectoryChain, Governanc
 from agentworld_core.membership.omitted import OmittedRevocations
 from agentworld_core.membership.revocation import check_revocation, is_listed
 from agentworld_core.messages import Directory, Revocation
+from agentworld_util.text import listing
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -15,10 +15,7 @@ from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, Object
 from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.segment_reader import UNREADABLE, SegmentReader
 from agentworld_client.bucket.snapshot_search import find_snapshot, list_snapshots
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_client.source import NOT_INDEXED, Tip
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, TooLarge
@@ -38,6 +35,9 @@ from agentworld_core.messages import (
     Revocations,
     WorldBlock,
 )
+from agentworld_util.clock import timestamp
+from agentworld_util.fetch_ahead import fetch_ahead
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

@@ -18,10 +18,10 @@ from pathlib import Path
 
 import aiohttp
 
-from agentworld_client.util.ca_bundle import create_tls_context
-from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import aws_domain
+from agentworld_util.ca_bundle import create_tls_context
+from agentworld_util.connector import AbortingConnector
 
 ROLE_VARIABLE, FILE_VARIABLE = "AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"
 ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_STS", "AWS_STS_ENDPOINT")

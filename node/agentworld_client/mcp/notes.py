@@ -18,9 +18,9 @@ from contextvars import ContextVar
 from pathlib import PurePath
 from typing import Any
 
-from agentworld_client.util.numpy_values import library_of, unwrap
-from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import InvalidField
+from agentworld_util.numpy_values import library_of, unwrap
+from agentworld_util.redaction import redact_urls
 
 FAILURES = ("invalid", "refused", "timeout", "error", "truncated", "filtered")
 

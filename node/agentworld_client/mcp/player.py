@@ -16,12 +16,12 @@ from typing import Any, Protocol
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import Event
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
+from agentworld_client.identity.player_requests import WRONG_KEY
 from agentworld_client.mcp.in_process import is_in_process
 from agentworld_client.mcp.quoting import describe_event, describe_rules, quoted, quoted_in_full
 from agentworld_client.mcp.reading import BUILT_IN_TABLES, EVENTS, describe_failed_view, read_page
 from agentworld_client.mcp.unread import Backlog, UnreadEvents, position_of
-from agentworld_client.player_requests import WRONG_KEY
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.messages import Receipt
 from agentworld_core.world.events import MAILBOX_CLEARED, MESSAGE_SENT

@@ -13,8 +13,8 @@ import unicodedata
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.event_text import format_event
 from agentworld_client.events import Event
+from agentworld_client.formats.event_text import format_event
 
 VALUE_CHARACTERS = 120
 """The default length to which ``quoted`` shortens a value."""

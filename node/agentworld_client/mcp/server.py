@@ -42,8 +42,6 @@ from agentworld_client.mcp.toolset import Toolset
 from agentworld_client.mcp.transcript import PAUSED, Transcript
 from agentworld_client.mcp.watch import WorldWatch
 from agentworld_client.rule_failures import RuleFailed
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.os_errors import reason_of
 from agentworld_client.visibility import visible_receipt
 from agentworld_core.errors import (
     AgentWorldError,
@@ -60,6 +58,8 @@ from agentworld_core.errors import (
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.world.agent_keys import AGENT_BANNED, WRONG_KEY
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.os_errors import reason_of
 
 __all__ = ["WorldServer", "serving"]
 

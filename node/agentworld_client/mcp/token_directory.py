@@ -6,10 +6,10 @@ import logging
 from collections.abc import Sequence
 from pathlib import Path
 
-from agentworld_client.util.secret_files import read_secret
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
+from agentworld_util.secret_files import read_secret
 
 log = logging.getLogger(__name__)
 

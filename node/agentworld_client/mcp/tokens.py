@@ -13,10 +13,10 @@ import secrets
 from pathlib import Path
 
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.util.files import user_data_dir, write_atomically
-from agentworld_client.util.os_errors import system_refused
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
+from agentworld_util.files import user_data_dir, write_atomically
+from agentworld_util.os_errors import system_refused
 
 
 def current_token(agent: ConnectedAgent, key_scope: str) -> str:

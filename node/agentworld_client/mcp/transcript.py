@@ -31,15 +31,13 @@ from blake3 import blake3
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.audit.history import chain_at
 from agentworld_client.errors import ActionNotTaken
+from agentworld_client.formats.json_format import document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document
+from agentworld_client.identity.player_requests import key_scope_of
 from agentworld_client.mcp.in_process import is_in_process
 from agentworld_client.mcp.transcript_file import TranscriptFile
 from agentworld_client.player import PlayerWorld, identify_world
-from agentworld_client.player_requests import key_scope_of
 from agentworld_client.source import WorldSource
-from agentworld_client.util.files import sync_file
-from agentworld_client.util.own_files import list_own
 from agentworld_client.visibility import SEAL_TABLE
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -47,6 +45,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import Genesis
 from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE, SEAL_PREFIX
+from agentworld_util.files import sync_file
+from agentworld_util.own_files import list_own
 
 StateReader = Callable[[str], Awaitable[Value]]
 """A function that returns the value of a state key, or None if the key does not exist."""

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from agentworld_client.util.file_locks import lock_file
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core.errors import InvalidField
+from agentworld_util.file_locks import lock_file
+from agentworld_util.os_errors import reason_of
 
 MAX_HELD_FILES = 8
 """The number of files in one directory that stay open for in-process worlds."""

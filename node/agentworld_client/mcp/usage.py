@@ -15,8 +15,8 @@ from typing import Any
 
 from agentworld_client.mcp.notes import FAILURES, count_tokens
 from agentworld_client.mcp.transcript import PAUSED, find_transcripts, read_entries
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core.errors import InvalidField
+from agentworld_util.os_errors import reason_of
 
 __all__ = ["usage_table"]
 

@@ -10,10 +10,10 @@ from itertools import chain, dropwhile, islice, repeat
 from typing import Any
 
 from agentworld_client.agent import ConnectedAgent
+from agentworld_client.connection.transport import MAX_BACKOFF_SECONDS
 from agentworld_client.errors import GatewayError, GatewayUnreachable, is_denied
+from agentworld_client.identity.player_requests import WRONG_KEY
 from agentworld_client.mcp.player import READ_ONLY_TOOLS, SECONDS_PER_CHECK, Player
-from agentworld_client.player_requests import WRONG_KEY
-from agentworld_client.transport import MAX_BACKOFF_SECONDS
 from agentworld_core.errors import AgentWorldError, Unauthenticated, WrongWorld
 from agentworld_core.world.state import MAILBOX_EVICTION, ROWS, AgentCount, start_positions
 

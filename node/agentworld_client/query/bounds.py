@@ -11,9 +11,9 @@ import re
 import zoneinfo
 from contextlib import suppress
 
-from agentworld_client.util.clock import format_iso
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_util.clock import format_iso
 
 AMBIGUOUS = "ambiguous"
 """The reason of the error for a text that can mean several times."""

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from agentworld_client.query.bounds import Bound, Moment
 from agentworld_client.query.extent import Gateway, Progress, find_end, ignore_progress
 from agentworld_client.source import WorldSource, is_missing
-from agentworld_client.util.clock import format_iso, unix_ms
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.messages import split_modules
+from agentworld_util.clock import format_iso, unix_ms
 
 log = logging.getLogger(__name__)
 

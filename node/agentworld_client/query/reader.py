@@ -12,11 +12,10 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from typing import Any, cast
 
-from agentworld_client.event_records import Record, build_table
-from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import EventFilter, records_of
-from agentworld_client.fetch_ahead import fetch_ahead
-from agentworld_client.json_format import payload_document
+from agentworld_client.formats.event_records import Record, build_table
+from agentworld_client.formats.event_text import HIDDEN_KINDS
+from agentworld_client.formats.json_format import payload_document
 from agentworld_client.query.extent import SILENCE_SECONDS, Gateway
 from agentworld_client.query.ranges import Note, RangeFinder
 from agentworld_client.query.unmatched import (
@@ -30,6 +29,7 @@ from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.world.events import ACTION_REJECTED
 from agentworld_core.world.modules.parsing import kind_matches
+from agentworld_util.fetch_ahead import fetch_ahead
 
 _ASSUMED_BLOCK_BYTES = 1024 * 1024
 """This limits the number of blocks that are fetched at once."""

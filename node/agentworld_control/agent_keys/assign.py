@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
+from agentworld_client.governance.client import read_record
 from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.ledger import AgentView, read_agent
 from agentworld_control.agent_keys.plan import HELPER_PREFIX, KeyChange, Plan, classify, plan_assignments

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
+from agentworld_client.governance.client import read_record
 from agentworld_control.agent_keys.requests import Request
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.agent_keys import KeyRecord

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
-from agentworld_client.world_limits import STATE, Limit
+from agentworld_client.governance.client import read_record
+from agentworld_client.governance.world_limits import STATE, Limit
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import LIMITS_APPLIED, TRUE, Condition, false, true
 from agentworld_control.limits.status import STALLED_REASONS, LimitsStatus, Progress, declared_limits, fingerprint

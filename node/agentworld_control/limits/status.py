@@ -8,7 +8,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.world_limits import FUEL, STATE, Limit
+from agentworld_client.governance.world_limits import FUEL, STATE, Limit
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import LIMITS_APPLIED, Condition, false
 from agentworld_control.proposals.status import SUSPENDED_REASONS, Blocked

@@ -13,8 +13,8 @@ import json
 import zlib
 from collections.abc import Mapping
 
-from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS
-from agentworld_client.governance import manifest_for
+from agentworld_client.governance.client import manifest_for
+from agentworld_client.scripts.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError

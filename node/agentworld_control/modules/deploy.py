@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
-from agentworld_client.proposal_diff import changes_for_clients
+from agentworld_client.governance.client import read_record
+from agentworld_client.governance.proposal_diff import changes_for_clients
 from agentworld_control.conditions import DRIFTED
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision, parse_checkpoint

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import build_changes, read_record, read_value
-from agentworld_client.module_versions import choose_version
+from agentworld_client.governance.client import build_changes, read_record, read_value
+from agentworld_client.governance.module_versions import choose_version
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.proposals.ledger import GovernanceView, read_base, read_governance
 from agentworld_core.codec import Value

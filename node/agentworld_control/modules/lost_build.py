@@ -7,7 +7,7 @@ restore, must build again. Deploying the result would change the rules although 
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_record
+from agentworld_client.governance.client import read_record
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision
 from agentworld_control.modules.ledger import read_module, read_registry

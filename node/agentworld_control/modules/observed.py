@@ -10,8 +10,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from agentworld_client.status import ActiveModule, NodeStatus
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import ActiveModule, NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, StoredConditions, true
 from agentworld_core.access import Role
@@ -19,6 +18,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.messages import Genesis, manifest_of, split_modules
+from agentworld_util.text import listing
 
 MODULE_CONDITIONS = (reasons.RULES_FAILING, reasons.SECRETS_EXPOSED)
 MAX_DESCRIBED_FAILURES = 4

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
-from agentworld_client.governance import SHADOW_FAILED
+from agentworld_client.governance.client import SHADOW_FAILED
 from agentworld_control import conditions
 from agentworld_control.modules.checkpoint import Checkpoint
 from agentworld_control.modules.ledger import LedgerView, Target

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.status import ActiveModule
+from agentworld_client.nodes.status import ActiveModule
 from agentworld_control import conditions
 from agentworld_control.conditions import DEGRADED, READY, TRUE, Condition, false, true
 from agentworld_control.modules.observed import ObservedModules, describe_failures

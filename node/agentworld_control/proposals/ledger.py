@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import read_changes, read_proposal, read_record
+from agentworld_client.governance.client import read_changes, read_proposal, read_record
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.chain import governance_of

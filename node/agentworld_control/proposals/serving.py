@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import READY, TRUE, Condition, false
 from agentworld_control.deadlines import keep_deadline
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.dataclass import dataclass
+from agentworld_util.clock import timestamp
+from agentworld_util.text import listing
 
 GatewayHeights = Mapping[str, int | None]
 """The height of each gateway that takes clients, by name. It is None for a gateway that has not answered."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import commit_all
+from agentworld_client.governance.client import commit_all
 from agentworld_client.submit import Agent
 from agentworld_control.proposals.plan import Action, Helper
 from agentworld_core.hashing import content_id

@@ -15,7 +15,6 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.extras import pip_install
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_core.hashing import content_id
@@ -25,6 +24,7 @@ from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory, KeyEntry, KeySignature
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_core.signing import Ed25519Signer, Signer, valid_signatures
+from agentworld_util.extras import pip_install
 
 FORMAT = 1
 

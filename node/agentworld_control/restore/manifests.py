@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.text import listing
 from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_control.restore.unsigned_backup import (
     build_missing_manifests,
@@ -28,6 +27,7 @@ from agentworld_core.membership.parties import governance_keys
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.topology import IMPLIED_LABEL, Topology, plan_world
+from agentworld_util.text import listing
 
 _STOP_FIELDS = ("hibernated", "paused", "suspend")
 

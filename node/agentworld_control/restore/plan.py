@@ -12,7 +12,6 @@ from typing import Any
 
 from agentworld_client.bucket.restorable import find_first_height
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.util.text import listing
 from agentworld_control.backend import fit_revocations
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.key_backup import KeyBackup
@@ -29,6 +28,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, Revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.text import listing
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,7 +13,6 @@ from collections.abc import Collection, Sequence
 
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.keys import generate
-from agentworld_client.util.text import listing
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_control.restore.restore_point import RestorePoint, check_voters, last_directory
 from agentworld_control.restore.unsigned_backup import find_offline_key_ids, restrict_to_party
@@ -35,6 +34,7 @@ from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Revocatio
 from agentworld_core.planning.genesis import build_member
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.text import listing
 
 _EMPTY_KEY = BackedUpKey(KeyRing(), {})
 _NEW_KEYS = "--new-keys (spec.restore.newKeys in a manifest)"

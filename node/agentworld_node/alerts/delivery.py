@@ -24,8 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from agentworld_client.status import AlertsState, LastAlert, SinkState
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import AlertsState, LastAlert, SinkState
 from agentworld_core.alerts.delivery import is_outage, retry_delay_ms
 from agentworld_core.alerts.rules import Alert, Finding, OpenAlert, Subject, raise_alerts
 from agentworld_core.alerts.sinks import SinkSlot, assign_sink_names
@@ -37,6 +36,7 @@ from agentworld_node.alerts.queue import OPEN_ALERTS_NOTE, SINK_NAMES_NOTE, Aler
 from agentworld_node.alerts.sinks import Sink, SinkFailed, create_sinks
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.util.aio import Spawner, sleep_aligned
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

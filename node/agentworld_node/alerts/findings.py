@@ -15,9 +15,7 @@ import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 
-from agentworld_client.fuel_advice import RAISE_IN_WORLD, describe_high_use, is_near_limit
-from agentworld_client.util.certificates import EXPIRING_SOON
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.scripts.fuel_advice import RAISE_IN_WORLD, describe_high_use, is_near_limit
 from agentworld_core.alerts.rules import CRITICAL, WARN, Finding, OpenAlert, Subject, comparison_findings
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED
@@ -33,6 +31,8 @@ from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.membership.revocation_sync import RevocationComparer
+from agentworld_util.certificates import EXPIRING_SOON
+from agentworld_util.clock import unix_ms
 
 MINUTE_MS = 60_000
 # Extra time, beyond two intervals, before a comparison of revoked keys counts as overdue.

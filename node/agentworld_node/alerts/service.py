@@ -15,8 +15,7 @@ import logging
 from functools import partial
 from typing import Any
 
-from agentworld_client.status import AlertsState, ReplayState, SinkState
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import AlertsState, ReplayState, SinkState
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand, check_command
 from agentworld_core.alerts.delivery import Counters
 from agentworld_core.alerts.redelivery import (
@@ -39,6 +38,7 @@ from agentworld_node.config_files import SettingsFile
 from agentworld_node.lease.loop import create_lease_loop
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

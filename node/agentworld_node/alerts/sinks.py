@@ -20,9 +20,6 @@ from typing import Any
 import aiohttp
 
 from agentworld_client.errors import retry_after_header_ms, unreachable
-from agentworld_client.util.ca_bundle import create_tls_context, read_ca_bundle
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
@@ -31,6 +28,9 @@ from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, Sec
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.util.proxies import host_and_port, proxy_for
+from agentworld_util.ca_bundle import create_tls_context, read_ca_bundle
+from agentworld_util.clock import unix_ms
+from agentworld_util.connector import AbortingConnector
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client.events import EventFilter
-from agentworld_client.search_keys import search_keys
+from agentworld_client.query.search_keys import search_keys
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.api.connections import NoTurn, connection_of, pieces, write_piece
 from agentworld_node.api.limits import (

@@ -14,7 +14,6 @@ from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import (
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
@@ -42,6 +41,7 @@ from agentworld_node.metrics import Metrics
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, issuer_unavailable_error
 from agentworld_node.revoked_tokens import check_not_revoked
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import unix_ms
 
 RECHECK_INTERVAL_SECONDS = 1.0
 CHECKS_PER_TURN = 32

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from agentworld_client.status import OpenProposal
+from agentworld_client.nodes.status import OpenProposal
 from agentworld_core.world.modules.state_records import OPEN_STATES, ManifestRecord, ProposalCount, ProposalRecord
 from agentworld_core.world.tree import Tree
 

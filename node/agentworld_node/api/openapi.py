@@ -10,7 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.player_requests import (
+from agentworld_client.identity.player_requests import (
     AGENT_HEADER,
     DEFAULT_ROWS,
     KEY_HEADER,

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.discovery import key_of_block
 from agentworld_core.ids import providers_key
 from agentworld_core.slow_links import Link, SlowLink
 from agentworld_node.node import Node
+from agentworld_util.clock import monotonic_ms
 
 
 def peers_document(node: Node) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import json
 
 from aiohttp import web
 
-from agentworld_client.player_requests import (
+from agentworld_client.identity.player_requests import (
     DEFAULT_ROWS,
     MAX_POLL_SECONDS,
     MAX_ROWS,
@@ -23,7 +23,6 @@ from agentworld_client.player_requests import (
     verify_request,
     world_document,
 )
-from agentworld_client.util.clock import unix_ms
 from agentworld_client.visibility import visible_receipt
 from agentworld_core.access import Client, Role, other_agent_error
 from agentworld_core.errors import InvalidField
@@ -39,6 +38,7 @@ from agentworld_node.api.requests import compressed_json_response, query_integer
 from agentworld_node.api.screening import usable_description
 from agentworld_node.api.stalls import STALLS
 from agentworld_node.gateway.client_admission import stopping_error
+from agentworld_util.clock import unix_ms
 
 PLAYER_READS: web.AppKey[PlayerReads] = web.AppKey("player_reads", PlayerReads)
 

@@ -19,8 +19,7 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client.events import EVERYTHING
-from agentworld_client.player_requests import MAX_PAGE_BLOCKS, Requester, unknown_action_error
-from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.identity.player_requests import MAX_PAGE_BLOCKS, Requester, unknown_action_error
 from agentworld_client.visibility import PlayerState, visible_events
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, RateLimited
@@ -36,6 +35,7 @@ from agentworld_node.api.read_shares import ReadShares
 from agentworld_node.api.requests import compressed_json_response
 from agentworld_node.ledger.failing_rules import parse_view_failure
 from agentworld_node.node import Node
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, RateLimited
@@ -26,6 +25,7 @@ from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.api.shares import Share
 from agentworld_node.metrics import Metrics
+from agentworld_util.clock import monotonic_ms
 
 DEFAULT_AGENT_RATE = RateLimit(per_second=10, burst=256)
 """The limit of an agent with a player token, unless the World sets one. The burst fills its part of the mempool."""

@@ -14,9 +14,9 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ordering.work_shares import WORK_PER_MS, WorkShares
 from agentworld_node.api.connections import Turns
+from agentworld_util.clock import monotonic_ms
 
 _T = TypeVar("_T")
 

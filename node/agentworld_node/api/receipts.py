@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentworld_client.json_format import receipt_document
+from agentworld_client.formats.json_format import receipt_document
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import Receipt
 from agentworld_core.ordering.mempool import PendingAction

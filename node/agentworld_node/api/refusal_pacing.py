@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.access import PLAYER_TOKEN_HEADER, Role
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.api.connections import Connection, connection_of
 from agentworld_node.api.handshake import PROTOCOL_HEADER
 from agentworld_node.api.rate_limits import CREDIT_BYTES, MAX_DELAY_MS
 from agentworld_node.api.shares import Share
+from agentworld_util.clock import monotonic_ms
 
 REFUSAL_RATE = RateLimit(per_second=200, burst=1024)
 REQUEST_CREDITS = 10

@@ -16,9 +16,9 @@ from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.json_format import document
-from agentworld_client.short_ids import NotIndexed
-from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
+from agentworld_client.formats.json_format import document
+from agentworld_client.nodes.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
+from agentworld_client.query.short_ids import NotIndexed
 from agentworld_core.access import Role
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from agentworld_client.short_ids import ELLIPSIS, MIN_DIGITS, NotIndexed, is_id_prefix, only_match
+from agentworld_client.query.short_ids import ELLIPSIS, MIN_DIGITS, NotIndexed, is_id_prefix, only_match
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ids import is_hash
 from agentworld_node.node import Node

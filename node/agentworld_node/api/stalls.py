@@ -12,11 +12,11 @@ from contextlib import contextmanager
 
 from aiohttp import web
 
-from agentworld_client.transport import STALLED_HEADER
-from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.connection.transport import STALLED_HEADER
 from agentworld_node.node import Node
 from agentworld_node.sync.outage import GRACE_MS
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 NOTICE_SECONDS = 3.0
 

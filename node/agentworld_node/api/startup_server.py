@@ -15,7 +15,7 @@ from typing import Self
 
 from aiohttp import web
 
-from agentworld_client.startup import Startup
+from agentworld_client.nodes.startup import Startup
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import MAX_HEADER_BYTES

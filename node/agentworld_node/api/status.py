@@ -8,7 +8,7 @@ import time
 from importlib import metadata
 from typing import Any
 
-from agentworld_client.status import (
+from agentworld_client.nodes.status import (
     IN_SYNC,
     LAGGING,
     SYNCING,
@@ -20,8 +20,6 @@ from agentworld_client.status import (
     MemberSeen,
     NodeStatus,
 )
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.engine import engine_name
 from agentworld_core.consensus.equivocation import offender_of, slot_of
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, link_problem, verdict
@@ -37,6 +35,8 @@ from agentworld_node.api.open_proposals import OpenProposals
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.engine import engine_name
 
 MAX_NAMED_PLAYERS = 64
 

@@ -33,7 +33,6 @@ from agentworld_client.bucket.layout import (
 )
 from agentworld_client.bucket.object_store import OBJECTS_PER_LISTING, ObjectStore, OverwriteRefused
 from agentworld_client.bucket.segment_reader import SegmentReader
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -47,6 +46,7 @@ from agentworld_node.backup.verified_pages import VerifiedPages
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.snapshots.upload import SnapshotUploader
+from agentworld_util.fetch_ahead import fetch_ahead
 
 # The maximum delay between writing an index page and reading it back.
 READ_BACK_DELAY_SECONDS = 0.5

@@ -35,7 +35,6 @@ from agentworld_client.bucket.owners import (
 )
 from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
@@ -43,6 +42,7 @@ from agentworld_core.membership.directory import directory_hash
 from agentworld_core.planning.node_config import Instance
 from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.backup.reader import RETRY_SECONDS, BucketReader
+from agentworld_util.clock import timestamp, unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,6 @@ from agentworld_client.bucket.object_store import (
     secrets_from_directory,
 )
 from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
-from agentworld_client.util.ca_bundle import read_ca_bundle
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_RESPONSE_DATA_BYTES, PIECE_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound, TooLarge
@@ -27,6 +26,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_node.backup.bucket_state import BucketState
 from agentworld_node.config_files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_util.ca_bundle import read_ca_bundle
 
 log = logging.getLogger(__name__)
 

@@ -31,7 +31,7 @@ from agentworld_client.bucket.layout import (
     segment_folder,
 )
 from agentworld_client.bucket.object_store import ObjectStore, with_replacements
-from agentworld_client.status import BACKUP_DAMAGED
+from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.world_spec import ObjectStoreSpec

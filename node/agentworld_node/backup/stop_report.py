@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Iterable, Sequence
 
-from agentworld_client.status import BACKUP_DAMAGED
+from agentworld_client.nodes.status import BACKUP_DAMAGED
 
 MAX_TAKEOVER_STOP_SECONDS = 600.0
 """The longest time for which a stopping node waits for its takeover and uploads its blocks."""

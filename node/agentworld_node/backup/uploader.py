@@ -22,7 +22,6 @@ from typing import TypeVar
 from agentworld_client.bucket.layout import first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
 from agentworld_client.bucket.source import BucketSource, list_worlds
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -37,6 +36,7 @@ from agentworld_node.backup.scan import BucketScanner
 from agentworld_node.backup.schedule import Arrival, Backlog, Turn
 from agentworld_node.backup.segment_index import SegmentIndex
 from agentworld_node.backup.stop_report import describe_stop
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

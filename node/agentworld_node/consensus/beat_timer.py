@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from agentworld_client.util.clock import monotonic_ms, world_ms
 from agentworld_core.ledger.assembly import time_before_beat
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.omissions import BEAT_RETRY_MS
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.state import BeatRecord
 from agentworld_node.time_control import TimeControl
+from agentworld_util.clock import monotonic_ms, world_ms
 
 
 class BeatTimer:

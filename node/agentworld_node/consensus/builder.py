@@ -11,7 +11,6 @@ import logging
 import time
 from collections.abc import Sequence
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.consensus.links import PreviewGate, TransferSizer
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -37,6 +36,7 @@ from agentworld_core.messages import ActionEnvelope, Directory, Round
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.loading import warm_up
 from agentworld_node.consensus.priority import PROCESS_CLOCK
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.blob_protocol import MAX_BLOB_RESPONSE_BYTES, Contents, GetContents, check_contents
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode, encode
@@ -34,6 +33,7 @@ from agentworld_node.consensus.outlines import MAX_KNOWN_BATCHES, OutlineExchang
 from agentworld_node.metrics import Metrics
 from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
 from agentworld_node.util.aio import Spawner
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

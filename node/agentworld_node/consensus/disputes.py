@@ -11,8 +11,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import decode, encode, schema_number, schema_table
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -39,6 +37,8 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.signed_set import publish
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.engine import engine_name
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.consensus.events import LinksObserved
 from agentworld_core.consensus.links import PreviewGate, TransferSizer, value_of_quorum
 from agentworld_core.dataclass import dataclass
@@ -16,6 +15,7 @@ from agentworld_core.slow_links import Link
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.presence import Presence
+from agentworld_util.clock import monotonic_ms
 
 OBSERVE_INTERVAL_MS = 250
 CONGESTED_BYTES = 16 * 1024

@@ -13,7 +13,6 @@ import dataclasses
 import logging
 from collections.abc import Sequence
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
@@ -25,6 +24,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.signed_set import publish
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import BatchFetch
@@ -32,6 +31,7 @@ from agentworld_core.ids import protocol, topic
 from agentworld_core.messages import MAX_MEMBERS, ActionBatch, ActionEnvelope, ProposalBody
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 from agentworld_node.util.aio import offload, start_shared_task
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ import contextlib
 import time
 from collections.abc import Iterator
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ledger.deadline import Clock
 from agentworld_core.ledger.pacing import is_starved
+from agentworld_util.clock import monotonic_ms
 
 PROCESS_CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.process_time_ns() // 1_000_000)
 MAX_WAIT_SECONDS = 2.0

@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 from collections.abc import Callable
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.schedule import ProposerSchedule
 from agentworld_core.consensus.status import ConsensusSnapshot, HeightView, ProgressVerdict, verdict
@@ -23,6 +22,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.link_monitor import LinkMonitor
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 POLL_SECONDS = SAMPLE_INTERVAL_MS / 1000
 # Bounds the work for a certificate with an absurd attempt.

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import Event, MissingReportsWaived, PeersAsked, VoteReportReceived
@@ -29,6 +28,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.peer_requests import decode_request
 from agentworld_node.util.aio import Spawner
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -6,10 +6,10 @@ import asyncio
 import logging
 from pathlib import Path
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ledger.dispute_notices import NOTICE_VALID_MS
 from agentworld_core.ledger.vetoes import Vetoes
 from agentworld_node.storage.filesystem import FileSystem, write_durably
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,6 @@ from functools import partial
 from typing import NamedTuple
 
 from agentworld_client.errors import NO_QUORUM
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
     AgentWorldError,
@@ -44,6 +43,7 @@ from agentworld_node.gateway.own_actions import OwnActions
 from agentworld_node.gateway.pool import ActionPool, BlockedActors
 from agentworld_node.metrics import Metrics
 from agentworld_node.util.aio import SMALL_BYTES, complete_future
+from agentworld_util.clock import monotonic_ms
 
 MAX_SHARING_ACTIONS = 16
 """A request with more actions does not share a round of the intake, because it would delay other clients."""

@@ -18,7 +18,6 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import field
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
     ActorLimit,
@@ -51,6 +50,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
@@ -48,6 +47,7 @@ from agentworld_node.gateway.pool import ActionPool, BlockedActors
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.util.aio import offload
+from agentworld_util.clock import monotonic_ms, unix_ms
 
 MAX_GOSSIPING_PEERS = 256
 LATE_COPY_MS = 2000

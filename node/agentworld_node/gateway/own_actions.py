@@ -24,7 +24,6 @@ import math
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
 from agentworld_core.consensus.links import value_of_quorum
@@ -38,6 +37,7 @@ from agentworld_node.gateway.backlog import Backlog, size_of
 from agentworld_node.gateway.repeats import Repeats
 from agentworld_node.gateway.send_window import MAX_WINDOW_BYTES, MIN_WINDOW_BYTES, SendWindow
 from agentworld_node.network.interface import Network
+from agentworld_util.clock import monotonic_ms, unix_ms
 
 # An outgoing gossip message is closed when it reaches either of these limits.
 MAX_GOSSIP_BYTES = 256 * 1024

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 
-from agentworld_client.util.clock import monotonic_ms, unix_ms, world_ms
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -29,6 +28,7 @@ from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.gateway.deduplicator import Deduplicator
 from agentworld_node.gateway.key_changes import expected_nonce, is_key_error
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_util.clock import monotonic_ms, unix_ms, world_ms
 
 log = logging.getLogger(__name__)
 

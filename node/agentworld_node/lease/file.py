@@ -17,11 +17,11 @@ import os
 import time
 from pathlib import Path
 
-from agentworld_client.util.files import sync_directory
-from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.files import sync_directory
+from agentworld_util.os_errors import reason_of, remedy_of
 
 VERSIONS_KEPT = 8
 POLL_SECONDS = 0.5

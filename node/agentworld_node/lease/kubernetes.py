@@ -19,11 +19,11 @@ import pykube
 import requests
 from urllib3.util.ssl_ import create_urllib3_context
 
-from agentworld_client.util.ca_bundle import apply_trust_policy
-from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, parse_lease_record
+from agentworld_util.ca_bundle import apply_trust_policy
+from agentworld_util.clock import lease_time
 
 REQUEST_TIMEOUT_SECONDS = 4.0
 WATCH_TIMEOUT_SECONDS = 30.0

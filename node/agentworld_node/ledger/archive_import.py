@@ -17,7 +17,6 @@ from pathlib import Path
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.source import WorldSource
-from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ledger.block import Execution, block_hash_of
 from agentworld_core.ledger.chain import ChainLinks
@@ -29,6 +28,7 @@ from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, ResumableFiles, create_dirs, sync_tree, take_lock
 from agentworld_node.storage.world_file import WORLD_DB
+from agentworld_util.own_files import describe_contents
 
 log = logging.getLogger(__name__)
 

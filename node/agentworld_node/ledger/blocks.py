@@ -15,8 +15,8 @@ from collections.abc import Iterable, Sequence
 
 import cbor2
 
-from agentworld_client.search_keys import SearchKeys, index_keys
-from agentworld_client.short_ids import MAX_CANDIDATES, AmbiguousId, key_range
+from agentworld_client.query.search_keys import SearchKeys, index_keys
+from agentworld_client.query.short_ids import MAX_CANDIDATES, AmbiguousId, key_range
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError

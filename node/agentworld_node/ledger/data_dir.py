@@ -14,7 +14,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
-from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import ID_PATTERN
@@ -29,6 +28,7 @@ from agentworld_node.storage.space import delete_expendable_files, is_exhausted
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import VotesFile, check_wal
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
+from agentworld_util.own_files import delete_own, list_own
 
 log = logging.getLogger(__name__)
 

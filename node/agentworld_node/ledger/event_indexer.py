@@ -10,7 +10,7 @@ import asyncio
 import logging
 from functools import partial
 
-from agentworld_client.search_keys import SearchKeys
+from agentworld_client.query.search_keys import SearchKeys
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.ledger.blocks import event_keys
 from agentworld_node.ledger.event_search import SEARCH_BATCH_BLOCKS, journal_bytes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from agentworld_client.search_keys import SearchKeys
+from agentworld_client.query.search_keys import SearchKeys
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle

@@ -19,9 +19,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, cast
 
 from agentworld_client.description import description_of
-from agentworld_client.fuel_advice import with_remedy
-from agentworld_client.status import ActiveModule, FailingRule
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import ActiveModule, FailingRule
+from agentworld_client.scripts.fuel_advice import with_remedy
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.block import Execution
 from agentworld_core.messages import BlockBundle, WorldEvent
@@ -29,6 +28,7 @@ from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.output import kinds_of
 from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord
 from agentworld_core.world.tree import Tree
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from agentworld_client.status import FuelUse
+from agentworld_client.nodes.status import FuelUse
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.tree import Tree
 

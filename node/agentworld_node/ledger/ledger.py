@@ -26,11 +26,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.json_format import lazy_events_document
-from agentworld_client.search_keys import SearchKeys
-from agentworld_client.status import FuelUse
-from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.os_errors import exhaustion_error
+from agentworld_client.formats.json_format import lazy_events_document
+from agentworld_client.nodes.status import FuelUse
+from agentworld_client.query.search_keys import SearchKeys
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.status import WriteProblem
@@ -103,6 +101,8 @@ from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import SignedMessage
 from agentworld_node.storage.world_file import FIRST, BlobEntry, BlockRow, DirectoryRow
 from agentworld_node.util.aio import start_shared_task
+from agentworld_util.clock import unix_ms
+from agentworld_util.os_errors import exhaustion_error
 
 log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from agentworld_client.search_keys import SearchKeys
-from agentworld_client.short_ids import NotIndexed, only_match
+from agentworld_client.query.search_keys import SearchKeys
+from agentworld_client.query.short_ids import NotIndexed, only_match
 from agentworld_client.source import Tip
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound

@@ -11,7 +11,6 @@ import logging
 import sys
 from collections.abc import Iterator
 
-from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import decode
 from agentworld_core.consensus.certificates import round_of
 from agentworld_core.consensus.equivocation import EvidenceSet
@@ -30,6 +29,7 @@ from agentworld_node.ledger.blocks import BEGUN_AT, read_block, read_bundle
 from agentworld_node.ledger.records import EVIDENCE, RECORD_LIMIT, REVOCATION
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
 from agentworld_node.storage.world_file import FIRST, BlockRow, WorldFile
+from agentworld_util.engine import engine_name
 
 log = logging.getLogger(__name__)
 

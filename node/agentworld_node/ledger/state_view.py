@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentworld_client.events import module_state
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.chain import ChainState

@@ -6,7 +6,6 @@ import os
 import shutil
 from pathlib import Path
 
-from agentworld_client.util.own_files import describe_contents
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import ALERTS_FILE, AlertQueue
 from agentworld_node.ledger.data_dir import VOTES, check_data_dir, read_votes, read_world
@@ -15,6 +14,7 @@ from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, create_dirs, sync_tree
 from agentworld_node.storage.format_v1 import install_guard
 from agentworld_node.storage.world_file import WORLD_DB, WorldFile
+from agentworld_util.own_files import describe_contents
 
 
 def copy_data_dir(path: Path, target: Path, *, files: FileSystem = LOCAL_FILES) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from agentworld_client.short_ids import (
+from agentworld_client.query.short_ids import (
     MAX_CANDIDATES,
     clean_id,
     is_id_prefix,
@@ -20,7 +20,6 @@ from agentworld_client.short_ids import (
     only_match,
     parse_height,
 )
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
@@ -32,6 +31,7 @@ from agentworld_node.ledger.data_dir import DataDir, check_data_dir, read_world
 from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.format_v1 import needs_migration
 from agentworld_node.storage.world_file import FIRST, WORLD_DB, BlobRef, Pin, WorldFile
+from agentworld_util.clock import unix_ms
 
 MAX_NOTE_LENGTH = 200
 

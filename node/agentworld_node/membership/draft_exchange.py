@@ -15,7 +15,6 @@ from collections import Counter
 from collections.abc import Container
 from functools import cached_property
 
-from agentworld_client.util.clock import monotonic_ms, world_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
@@ -35,6 +34,7 @@ from agentworld_core.signing import unsigned, unsigned_id
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.signed_set import RefusedMessages, publish
+from agentworld_util.clock import monotonic_ms, world_ms
 
 FOUNDING = protocol("founding")
 GOSSIP = "membership.draft"

@@ -17,8 +17,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from agentworld_client.status import MemberRevocations, Reconciliation
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import MemberRevocations, Reconciliation
 from agentworld_core.codec import decode, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -39,6 +38,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSetExchange
 from agentworld_node.util.aio import Spawner, sleep_aligned
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from agentworld_client.util.clock import world_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch
@@ -42,6 +41,7 @@ from agentworld_node.network.interface import Network
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSetExchange, publish
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import world_ms
 
 log = logging.getLogger(__name__)
 

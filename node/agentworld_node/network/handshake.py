@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from agentworld_client.util.certificates import load_key_pair
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer, verify_bytes
+from agentworld_util.certificates import load_key_pair
 
 ALPN = "agentworld/3"
 TLS_FIRST_BYTE = b"\x16"

@@ -14,9 +14,6 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.os_errors import reason_of
 from agentworld_core import instances
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy, InvalidField
@@ -30,6 +27,9 @@ from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.network.tls import TlsNetwork
 from agentworld_node.network.tls_stream import TlsStream
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
+from agentworld_util.files import write_atomically
+from agentworld_util.os_errors import reason_of
 
 logger = logging.getLogger(__name__)
 

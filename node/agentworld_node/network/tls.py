@@ -30,8 +30,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Hashable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from agentworld_client.util.extras import libp2p_notice
-from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TooLarge
 from agentworld_core.ids import check_peer_id, peer_id_of
@@ -72,6 +70,8 @@ from agentworld_node.network.lookup import Lookup
 from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, Stream
 from agentworld_node.network.tls_stream import ClaimQuery, StreamGuard, TlsStream
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.extras import libp2p_notice
+from agentworld_util.os_errors import reason_of, remedy_of
 
 if TYPE_CHECKING:
     from agentworld_node.network.libp2p import Libp2pAdapter

@@ -8,8 +8,6 @@ import json
 import aiohttp
 
 from agentworld_client.errors import unreachable
-from agentworld_client.util.ca_bundle import create_tls_context
-from agentworld_client.util.connector import AbortingConnector
 from agentworld_core.access import MAX_KEY_SET_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -17,6 +15,8 @@ from agentworld_core.manifests.access_spec import DISCOVERY_PATH, is_secure_url
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD
 from agentworld_node.players.signatures import SigningKey, parse_key_set
 from agentworld_node.util.proxies import proxy_for
+from agentworld_util.ca_bundle import create_tls_context
+from agentworld_util.connector import AbortingConnector
 
 FETCH_TIMEOUT_SECONDS = 10.0
 

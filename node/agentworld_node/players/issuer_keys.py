@@ -13,13 +13,13 @@ import contextlib
 import logging
 from collections.abc import Callable, Mapping
 
-from agentworld_client.status import ISSUER_PENDING
-from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.nodes.status import ISSUER_PENDING
 from agentworld_core.access import PlayerRules
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import NotAvailable
 from agentworld_node.players.discovery import FETCH_TIMEOUT_SECONDS, KeySource, load_keys
 from agentworld_node.players.signatures import MIN_RSA_BITS, SigningKey
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

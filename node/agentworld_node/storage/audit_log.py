@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.audit import APPLIED, LOG, REFUSED, AuditChain, is_entry, to_line
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.storage.errors import typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, unused_path, write_durably
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,6 @@ import errno
 import shlex
 from pathlib import Path
 
-from agentworld_client.util.os_errors import remedy_of
 from agentworld_core.errors import (
     AgentWorldError,
     Busy,
@@ -14,6 +13,7 @@ from agentworld_core.errors import (
     NotAvailable,
     NotFound,
 )
+from agentworld_util.os_errors import remedy_of
 
 # EFBIG means that the file has reached a size limit of the process or the file system. The caller handles that like a
 # full disk.

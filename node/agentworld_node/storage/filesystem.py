@@ -15,8 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from agentworld_client.util.files import sync_directory, sync_file
 from agentworld_node.storage.errors import DataDirLocked, StorageFailed, is_disk_full
+from agentworld_util.files import sync_directory, sync_file
 
 
 class Volume(NamedTuple):

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from agentworld_client.disk_time import DAY, HOUR, MAX_SECONDS, MINUTE, WARNING_SECONDS
+from agentworld_client.nodes.disk_time import DAY, HOUR, MAX_SECONDS, MINUTE, WARNING_SECONDS
 
 MAX_PERIODS = DAY // MINUTE
 

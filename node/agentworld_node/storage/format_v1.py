@@ -30,12 +30,12 @@ from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO, NamedTuple
 from zlib import crc32
 
-from agentworld_client.util.own_files import delete_own, list_own
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import HASH_PATTERN
 from agentworld_node.storage.errors import StorageFailed, typed_errors
 from agentworld_node.storage.filesystem import FileSystem, create_dirs, write_durably
 from agentworld_node.storage.world_file import WORLD_DB
+from agentworld_util.own_files import delete_own, list_own
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from agentworld_client.search_keys import SearchKeys
+from agentworld_client.query.search_keys import SearchKeys
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NewerFormat, StateMismatch, TooLarge
 from agentworld_core.hashing import content_id

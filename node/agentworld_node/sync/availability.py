@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from agentworld_client.status import MAX_MISSED_BLOCKS
-from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.nodes.status import MAX_MISSED_BLOCKS
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import is_quorum
 from agentworld_node.config_files import SettingsFile
@@ -16,6 +15,7 @@ from agentworld_node.sync.backfill import HistoryFetcher
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.outage import Contact, OutageTimer, describe_outage
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 POLL_SECONDS = 1.0
 

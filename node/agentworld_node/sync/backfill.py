@@ -27,8 +27,8 @@ from typing import Any, TypeVar
 
 from agentworld_client.bucket.layout import page_name
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.json_format import lazy_events_document
-from agentworld_client.status import BACKUP_DAMAGED
+from agentworld_client.formats.json_format import lazy_events_document
+from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_core.backoff import Backoff
 from agentworld_core.blob_protocol import (
     MAX_BLOB_BYTES,

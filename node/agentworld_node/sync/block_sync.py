@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from statistics import median_high
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import evidence_from_certificates
 from agentworld_core.dataclass import dataclass
@@ -49,6 +48,7 @@ from agentworld_node.sync.lag import LagTimer
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 from agentworld_node.sync.presence import Presence
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from agentworld_client.clock_skew import MAX_SKEW_MS, REMEDY, ClockSkew
-from agentworld_client.util.clock import monotonic_ms, unix_ms
+from agentworld_client.nodes.clock_skew import MAX_SKEW_MS, REMEDY, ClockSkew
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol
@@ -21,6 +20,7 @@ from agentworld_core.world.actions import MAX_CLOCK_AHEAD_MS
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms, unix_ms
 
 log = logging.getLogger(__name__)
 

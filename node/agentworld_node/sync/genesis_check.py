@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import is_shared
@@ -18,6 +17,7 @@ from agentworld_core.messages import Genesis
 from agentworld_node.network.interface import Network
 from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from itertools import accumulate, pairwise
 from typing import Any, TypeVar
 
 from agentworld_client.events import EventFilter
-from agentworld_client.search_keys import search_keys
+from agentworld_client.query.search_keys import search_keys
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, StateMismatch
 from agentworld_core.ids import protocol

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.slow_links import ROUND_TRIP_SAMPLES, Link, SlowLink, describe_download, judge_link
 from agentworld_node.network.interface import Network
+from agentworld_util.clock import monotonic_ms
 
 
 class LinkMonitor:

@@ -15,7 +15,6 @@ import dataclasses
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
@@ -34,6 +33,7 @@ from agentworld_node.sync.block_sync import GET_BLOCKS, MAX_HEAD_BYTES, Synchron
 from agentworld_node.sync.genesis_check import GenesisCheck
 from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

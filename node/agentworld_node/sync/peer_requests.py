@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Protocol, TypeVar
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, WrongWorld
@@ -26,6 +25,7 @@ from agentworld_core.transfer import PeerTransfer
 from agentworld_node.network.interface import Network, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.util.aio import start_shared_task
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 
-from agentworld_client.status import MemberSeen
-from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.nodes.status import MemberSeen
 from agentworld_core.messages import Member
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Network
+from agentworld_util.clock import monotonic_ms
 
 # A member counts as alive for this long after its last head. That tolerates two consecutive lost announcements.
 LIVENESS_TIMEOUT_MS = 7000

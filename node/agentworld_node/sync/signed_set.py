@@ -17,7 +17,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -46,6 +45,7 @@ from agentworld_core.set_reconciliation import (
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
 from agentworld_node.util.aio import Spawner, sleep_aligned, start_shared_task
+from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
 

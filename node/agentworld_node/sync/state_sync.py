@@ -22,7 +22,6 @@ from typing import Annotated
 
 from agentworld_client.audit.checkpoint import snapshot_heights
 from agentworld_client.bucket.source import BucketSource
-from agentworld_client.fetch_ahead import fetch_ahead
 from agentworld_core.backoff import Backoff
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES, MAX_IDS
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
@@ -44,6 +43,7 @@ from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import decode_request
 from agentworld_node.util.aio import start_shared_task
+from agentworld_util.fetch_ahead import fetch_ahead
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.world.modules.sandbox import SandboxFault
+from agentworld_util.clock import monotonic_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

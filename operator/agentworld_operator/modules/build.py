@@ -6,7 +6,6 @@ import logging
 from collections.abc import Mapping
 from functools import partial
 
-from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import (
     MAX_OUTPUT_BYTES,
@@ -29,6 +28,7 @@ from agentworld_operator.reconcile.context import Context
 from agentworld_operator.resources.module_records import MODULE_WORLD_LABEL
 from agentworld_operator.resources.objects import Object, digest_of, is_deleting, label, name_of
 from agentworld_operator.resources.status import milliseconds_of
+from agentworld_util.clock import timestamp
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ import gzip
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.modules.build import BuiltModule, download_files, source_hash
 from agentworld_control.modules.deploy import deactivate_module, deploy_module
@@ -45,6 +44,7 @@ from agentworld_operator.reconcile.governed import (
 )
 from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger, poll_gateways
 from agentworld_operator.resources.objects import Object, digest_of, files_of, metadata_of, name_of
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
 from agentworld_control.tickets import TICKET_KEY_ENTRY, TicketKey, ticket_secret_name
@@ -23,6 +22,7 @@ from agentworld_operator.resources.objects import (
     metadata,
     to_base64,
 )
+from agentworld_util.text import listing
 
 TOKEN_COMPONENT = "token"  # noqa: S105 - a label value, not a secret
 TOKEN_LABEL = "agentworld.dev/token"  # noqa: S105 - a label, not a secret

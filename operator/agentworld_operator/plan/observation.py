@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from agentworld_client.status import NodeStatus, have_all, reached_height
+from agentworld_client.nodes.status import NodeStatus, have_all, reached_height
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import is_quorum, is_shared

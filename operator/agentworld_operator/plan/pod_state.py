@@ -14,8 +14,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.credentials import Credentials
-from agentworld_client.util.text import listing
+from agentworld_client.access.credentials import Credentials
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
@@ -23,6 +22,7 @@ from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources.objects import Object, is_deleting, name_of, uid_of
 from agentworld_operator.resources.status import conditions_of, milliseconds_of
+from agentworld_util.text import listing
 
 INTERNAL_PORT_NAME = "internal"
 DATA_VOLUME = "data"

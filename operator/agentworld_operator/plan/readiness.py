@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from agentworld_client.status import MAX_MISSED_BLOCKS, NodeStatus
+from agentworld_client.nodes.status import MAX_MISSED_BLOCKS, NodeStatus
 from agentworld_core.consensus.status import NO_QUORUM
 from agentworld_operator.plan.pod_state import PodState
 

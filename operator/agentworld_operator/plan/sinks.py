@@ -12,7 +12,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from agentworld_client.bucket.workload_identity import ENDPOINT_VARIABLES
-from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
@@ -22,6 +21,7 @@ from agentworld_core.manifests.trust_spec import CA_BUNDLE_FIELD, CaBundleEntry
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata
+from agentworld_util.ca_bundle import parse_ca_bundle
 
 Reference = tuple[str, str, str]
 """The kind, namespace and name of an object that the user has created."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_core.planning.topology import Topology

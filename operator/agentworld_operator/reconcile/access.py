@@ -20,7 +20,7 @@ import secrets
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access, referenced_secrets
 from agentworld_control.access_status import access_conditions, access_status

@@ -20,7 +20,6 @@ import logging
 from collections import Counter
 from collections.abc import Iterable
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import handoff_secret_name
 from agentworld_core.codec import decode
@@ -59,6 +58,7 @@ from agentworld_operator.resources.objects import (
     owner_patch,
 )
 from agentworld_operator.resources.status import milliseconds_of
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

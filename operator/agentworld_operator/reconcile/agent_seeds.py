@@ -14,12 +14,12 @@ import dataclasses
 import secrets
 from collections.abc import Mapping
 
-from agentworld_client.agent_keys import PREVIOUS_SEED_ENTRY, SEED_ENTRY
-from agentworld_client.util.secret_files import parse_secret
+from agentworld_client.identity.agent_keys import PREVIOUS_SEED_ENTRY, SEED_ENTRY
 from agentworld_control.restore.handoff import handoff_secret_name
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, annotation, data_of, metadata, sinks_secret, to_base64
+from agentworld_util.secret_files import parse_secret
 
 KNOWN_SEEDS = "agentworld.dev/agent-key-secrets"
 """Annotation on the genesis ConfigMap with the comma-separated names of the Secrets that must not be generated."""

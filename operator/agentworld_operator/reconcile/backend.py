@@ -12,7 +12,7 @@ import json
 import logging
 from collections.abc import Collection, Mapping, Sequence
 
-from agentworld_client.credentials import internal_credentials
+from agentworld_client.access.credentials import internal_credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
 from agentworld_control.backend import SignedDocuments, fit_revocations, key_reuse_error

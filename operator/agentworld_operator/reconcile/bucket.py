@@ -17,7 +17,6 @@ from typing import TypeVar
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
 from agentworld_client.bucket.owners import read_owners
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
-from agentworld_client.util.text import listing
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.plan import plan_restore
 from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
@@ -41,6 +40,7 @@ from agentworld_operator.reconcile.read import read_referenced
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, data_of, identity_secret
 from agentworld_operator.settings import Settings
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ import dataclasses
 import logging
 from collections.abc import Sequence
 
-from agentworld_client.status import CONTINUE_AT
+from agentworld_client.nodes.status import CONTINUE_AT
 from agentworld_control import conditions as reasons
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.planning.membership import FORCE_REMOVE

@@ -8,10 +8,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 import aiohttp
 
-from agentworld_client.credentials import Credentials
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.limits.status import LimitsStatus, parse_status
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.dataclass import dataclass
@@ -27,6 +26,7 @@ from agentworld_operator.reconcile.cluster_issuer import ClusterIssuer
 from agentworld_operator.reconcile.kube_nodes import KubeNodes
 from agentworld_operator.resources.objects import Object, uid_of
 from agentworld_operator.settings import Settings
+from agentworld_util.clock import unix_ms
 
 THROTTLE_INTERVAL_MS = 10_000
 """The shortest interval between two status writes for one World that report nothing but new blocks."""

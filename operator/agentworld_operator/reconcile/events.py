@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import FAULT_REASONS
 from agentworld_control.conditions import FALSE, TRUE
@@ -22,6 +21,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import MANAGER, Object, digest_of, name_of, uid_of
+from agentworld_util.clock import timestamp
 
 log = logging.getLogger(__name__)
 

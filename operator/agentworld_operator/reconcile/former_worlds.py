@@ -15,7 +15,6 @@ import contextlib
 import json
 
 from agentworld_client.bucket.object_store import BucketUnreachable
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
 from agentworld_control.observed import about_backup_of
@@ -32,6 +31,7 @@ from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import FORMER_WORLDS, UNCHECKED, annotation
 from agentworld_operator.resources.status import conditions_of, milliseconds_of
+from agentworld_util.text import listing
 
 UNREACHABLE_WAIT_MS = 60_000
 """How long a new World without ``spec.restore`` waits for a bucket to which the operator cannot connect."""

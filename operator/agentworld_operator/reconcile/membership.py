@@ -7,7 +7,7 @@ the supervisor for a single machine uses too.
 
 from __future__ import annotations
 
-from agentworld_client.status import height_to_have
+from agentworld_client.nodes.status import height_to_have
 from agentworld_control.membership import reconcile_membership
 from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.party import build_card

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from agentworld_client.status import SyncKind, height_to_have
+from agentworld_client.nodes.status import SyncKind, height_to_have
 from agentworld_control import conditions as reasons
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.planning.topology import IMPLIED_LABEL

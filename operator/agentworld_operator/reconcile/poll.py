@@ -12,10 +12,10 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from agentworld_client.disk_time import shortest_time_left
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.startup import Startup, round_progress
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.disk_time import shortest_time_left
+from agentworld_client.nodes.startup import Startup, round_progress
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.membership.directory import find_member

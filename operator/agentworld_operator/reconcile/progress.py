@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.plan.observation import head_height
 from agentworld_operator.reconcile.context import Context

@@ -17,8 +17,7 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 
-from agentworld_client.status import AlertsState, NodeStatus
-from agentworld_client.util.clock import lease_time
+from agentworld_client.nodes.status import AlertsState, NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, REPLAY, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
@@ -33,6 +32,7 @@ from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MANAGER, Object
 from agentworld_operator.status.alerts import latest_replay
+from agentworld_util.clock import lease_time
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from agentworld_client.util.text import listing
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.rollout import RolloutStep
 from agentworld_operator.plan.observation import NodeObservation
@@ -25,6 +24,7 @@ from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.plan.pods import image_of
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, UNSUPPORTED_RELEASE, Object, annotation
+from agentworld_util.text import listing
 
 OLDEST_SUPPORTED_RELEASE = "0.6.0"
 

@@ -11,7 +11,6 @@ import dataclasses
 import json
 import logging
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_name
 from agentworld_control.restore.manifests import is_generated
@@ -47,6 +46,7 @@ from agentworld_operator.resources.objects import (
     membership_config,
     name_of,
 )
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Iterator, Sequence
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.directory import find_member, is_quorum
@@ -43,6 +42,7 @@ from agentworld_operator.resources.objects import (
     label,
 )
 from agentworld_operator.resources.status import milliseconds_of
+from agentworld_util.text import listing
 
 RECHECK_MS = 10_000
 """The delay until a waiting rollout is checked again, because no event may signal the end of its wait."""

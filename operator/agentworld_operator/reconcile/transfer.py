@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.signature_collector import sign_for_governance
 from agentworld_core.dataclass import dataclass
@@ -24,6 +23,7 @@ from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.plan.observation import NodeObservation, holder_of
 from agentworld_operator.reconcile.events import NORMAL, WARNING, post_world_event
 from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 

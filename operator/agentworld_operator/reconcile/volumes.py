@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import logging
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import timestamp
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.deadlines import keep_deadline
 from agentworld_control.health_checks import STALLED_MS
@@ -34,6 +33,7 @@ from agentworld_operator.resources.objects import (
     requested_storage,
 )
 from agentworld_operator.resources.status import milliseconds_of
+from agentworld_util.clock import timestamp
 
 log = logging.getLogger(__name__)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.util.clock import parse_time
 from agentworld_control.conditions import Condition, serialize_conditions
 from agentworld_core.manifests.fields import prune_to_schema
+from agentworld_util.clock import parse_time
 
 
 def milliseconds_of(text: object) -> int:

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.status import AlertsState, NodeStatus
-from agentworld_client.util.clock import timestamp
+from agentworld_client.nodes.status import AlertsState, NodeStatus
 from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, next_run_ms
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE
 from agentworld_core.planning.topology import Topology
 from agentworld_operator.resources.status import milliseconds_of, without_empty
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_util.clock import timestamp
 
 CLOCK_TOLERANCE_MS = 60_000
 """How far after the start of a reconcile a replay time is still plausible. Reconciles take time, and clocks differ."""

@@ -10,8 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from agentworld_client.status import NO_KEYS
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import NO_KEYS
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import select_faults
 from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true, unknown
@@ -25,6 +24,7 @@ from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
 from agentworld_operator.status.placement import check_placement
 from agentworld_operator.status.progress import world_progress
+from agentworld_util.text import listing
 
 
 def world_conditions(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
 from agentworld_core.messages import Equivocation
@@ -14,6 +13,7 @@ from agentworld_operator.resources.status import (
     without_empty,
 )
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_util.clock import timestamp
 
 
 def evidence_rows(

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.status import CONTINUE_AT, Head, StorageSummary
+from agentworld_client.nodes.status import CONTINUE_AT, Head, StorageSummary
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition
 from agentworld_control.limits.status import LimitsStatus

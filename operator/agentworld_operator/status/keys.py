@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
 from agentworld_control.deadlines import advise_resuming, keep_deadline
@@ -21,6 +19,8 @@ from agentworld_operator.resources.status import fit_to_schema, without_empty
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import key_progress
+from agentworld_util.clock import timestamp
+from agentworld_util.text import listing
 
 
 def key_status(

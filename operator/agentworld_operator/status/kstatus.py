@@ -16,12 +16,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, UNKNOWN, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.resources.status import base_status, conditions_of, milliseconds_of
+from agentworld_util.clock import timestamp
 
 GRACE_MS = 30_000
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, StoredConditions, true
 from agentworld_core.dataclass import dataclass
@@ -18,6 +17,7 @@ from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import Directory
 from agentworld_operator.plan.kube_nodes import ZONE_LABEL
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_util.text import listing
 
 _GUIDE = "docs/operations/scaling.md"
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, UNKNOWN, Condition, true
 from agentworld_control.limits.status import STALLED_REASONS
@@ -16,6 +15,7 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
+from agentworld_util.text import listing
 
 _BLOCKING_REASONS = (
     reasons.INVALID_SPEC,

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.status import SYNCING, NodeStatus, SyncKind
-from agentworld_client.util.clock import timestamp
+from agentworld_client.nodes.status import SYNCING, NodeStatus, SyncKind
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, true, unknown
 from agentworld_control.health_checks import STALLED_MS
@@ -21,6 +20,7 @@ from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import validator_progress
+from agentworld_util.clock import timestamp
 
 _UNRESPONSIVE_ADVICE = (
     "Check that the Kubernetes node is up and reachable, and that the process is running. The validator then recovers"

@@ -11,8 +11,7 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from agentworld_client.status import BACKUP_DAMAGED
-from agentworld_client.util.clock import timestamp
+from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health import mark_unobserved
@@ -37,6 +36,7 @@ from agentworld_operator.status.conditions import world_conditions
 from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
+from agentworld_util.clock import timestamp
 
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:

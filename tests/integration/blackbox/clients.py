@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from unittest import mock
 
-from agentworld_client.action_socket import ActionSocket
+from agentworld_client.connection.action_socket import ActionSocket
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 import aiohttp
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor
+from agentworld_client.governance.client import Governor
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError

@@ -188,7 +188,7 @@ async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypat
 async def test_missing_libp2p_package_is_logged_once_and_tls_keeps_working(
     nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda _name: None)
+    monkeypatch.setattr("agentworld_util.extras.find_spec", lambda _name: None)
     monkeypatch.setitem(sys.modules, "agentworld_node.network.libp2p", None)
     one, two = nets.make(kind="both"), nets.make(kind="tls")
     for network in (one, two):

@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, cast
 
-from agentworld_client.util.ca_bundle import create_tls_context, read_ca_bundle
 from agentworld_core.alerts.rules import WARN, Finding
 from agentworld_core.manifests.delivery_spec import (
     AlertsSpec,
@@ -32,6 +31,7 @@ from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.alerts.service import AlertService
 from agentworld_node.config_files import SettingsFile, read_settings
+from agentworld_util.ca_bundle import create_tls_context, read_ca_bundle
 
 ALERT_COUNT, BATCH_SIZE, MAX_PENDING = 1000, 20, 60
 WRITES = ("accept", "mark_delivered", "mark_failed", "redeliver")

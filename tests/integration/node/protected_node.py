@@ -11,12 +11,12 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.credentials import Credentials, internal_credentials
+from agentworld_client.access.credentials import Credentials, internal_credentials
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.files import write_atomically
 from agentworld_core.access import AccessPolicy, ClientRules, InternalKey, TokenGrant, token_digest
 from agentworld_supervisor.ports import free_port
+from agentworld_util.files import write_atomically
 from tests.authority import Authority
 from tests.integration.node.cluster_of_nodes import NodeProcess
 from tests.unit.node.material import Material

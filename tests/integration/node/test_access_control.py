@@ -16,15 +16,15 @@ import subprocess
 import aiohttp
 import pytest
 
-from agentworld_client.credentials import internal_credentials
+from agentworld_client.access.credentials import internal_credentials
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.certificates import describe_certificate
 from agentworld_core.access import ROLE_LIMIT_HEADER, ClientRules, InternalKey, ServerCertificate
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.api import refusal_pacing
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
 from agentworld_supervisor.ports import free_port
+from agentworld_util.certificates import describe_certificate
 from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant

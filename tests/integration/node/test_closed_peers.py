@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.util.files import write_atomically
 from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import encode
 from agentworld_core.ledger.genesis import genesis_hash
@@ -19,6 +18,7 @@ from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.signing import add_signature
 from agentworld_node.sync import outage
 from agentworld_supervisor.ports import free_port
+from agentworld_util.files import write_atomically
 from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, run_cli
 from tests.unit.node.material import PARAMETERS, WORLD, Material, member, peer_id, registrations, signer

@@ -15,8 +15,8 @@ import pytest
 from agentworld.world import World
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
-from agentworld_client.json_format import document
-from agentworld_client.player_requests import MAX_SIGNATURE_AGE_MS, sign_request
+from agentworld_client.formats.json_format import document
+from agentworld_client.identity.player_requests import MAX_SIGNATURE_AGE_MS, sign_request
 from agentworld_client.submit import Agent
 from agentworld_core.access import ClientRules
 from agentworld_core.errors import Unauthorized

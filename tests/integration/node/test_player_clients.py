@@ -16,8 +16,8 @@ import pytest
 from mcp import Client, StdioServerParameters
 
 from agentworld_client.agent import connect
-from agentworld_client.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.errors import GatewayError
+from agentworld_client.identity.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.keys import generate, load, save
 from agentworld_client.mcp.transcript import check
 from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey

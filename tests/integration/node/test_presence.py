@@ -6,7 +6,7 @@ import dataclasses
 import signal
 from pathlib import Path
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from tests.integration.node.cluster_of_nodes import cluster
 from tests.unit.node.material import PARAMETERS, Material, registrations, revocation
 from tests.waiting import until

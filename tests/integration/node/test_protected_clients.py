@@ -14,15 +14,15 @@ from typer.testing import CliRunner
 from agentworld.world import World
 from agentworld_cli import pod_access
 from agentworld_cli.app import app
+from agentworld_client.access.credentials import internal_credentials, set_endpoint_finder
 from agentworld_client.agent import connect
-from agentworld_client.credentials import internal_credentials, set_endpoint_finder
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.server import serving
-from agentworld_client.util.certificates import describe_certificate
-from agentworld_client.util.files import write_atomically
 from agentworld_core.access import ClientRules, InternalKey
 from agentworld_operator.plan.files import ACCESS_DIR
+from agentworld_util.certificates import describe_certificate
+from agentworld_util.files import write_atomically
 from tests.integration.node.cluster_of_nodes import PATIENCE
 from tests.integration.node.protected_node import INTERNAL_KEY, TOKENS, ProtectedNode, grant
 from tests.unit.cli.kubectl.test_commands import Cluster

@@ -14,7 +14,7 @@ import pytest
 from agentworld.world import World
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.player_requests import sign_request
+from agentworld_client.identity.player_requests import sign_request
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
 from agentworld_supervisor.access_store import read_ticket_key
 from tests.disruptive_player import EXPECTED_REFUSALS, disrupting

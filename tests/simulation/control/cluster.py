@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.util.clock import timestamp
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.modules.build import encode_build_output
 from agentworld_core.codec import encode
@@ -32,6 +31,7 @@ from agentworld_operator.reconcile.limits import reconcile_limits
 from agentworld_operator.reconcile.poll import fingerprint, poll_statuses
 from agentworld_operator.resources.module_records import MODULE_LABEL
 from agentworld_operator.resources.objects import data_of, files_of
+from agentworld_util.clock import timestamp
 from tests.authority import Authority
 from tests.simulation.control.edits import BACKUP_KEYS, BAD_TAG
 from tests.simulation.control.ledger import Ledger, submit_to_ledgers

@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, REPLAY, AlertsCommand
 from agentworld_core.alerts.delivery import CAPACITY, RETRY_LIMIT
 from agentworld_core.alerts.redelivery import RedeliveryRecord
@@ -25,6 +24,7 @@ from agentworld_core.signing import sign
 from agentworld_node.alerts.service import AlertService
 from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.node import Node
+from agentworld_util.clock import unix_ms
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.lease import LeaseService
 from tests.simulation.nodes.loop import PROCESS

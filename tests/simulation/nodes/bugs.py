@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.util import clock
 from agentworld_control import membership
 from agentworld_core.alerts.commands import check_command
 from agentworld_core.alerts.redelivery import RedeliveryPolicy
@@ -60,6 +59,7 @@ from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.evidence import SharedEvidence
 from agentworld_node.sync.signed_set import SignedSet, SignedSetExchange
+from agentworld_util import clock
 from tests.simulation.command import Outcome, PlantedBug, Simulator
 from tests.simulation.nodes import modules
 from tests.simulation.nodes.disputes import with_dispute

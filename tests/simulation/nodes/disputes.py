@@ -14,7 +14,6 @@ from typing import Any
 
 import cbor2
 
-from agentworld_client.util.engine import engine_name
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
@@ -30,6 +29,7 @@ from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_core.world.state import AGENT_KEYS, MAX_PROTOCOL_VERSION
 from agentworld_node.gateway.client_admission import Accepted, SubmitResult
 from agentworld_node.node import Node
+from agentworld_util.engine import engine_name
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.clients import Client
 from tests.simulation.nodes.network import NetworkConditions

@@ -15,8 +15,7 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any
 
 from agentworld_client import keys as key_files
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.membership import reconcile_membership
 from agentworld_control.membership_result import MembershipResult, Observation
 from agentworld_control.party import build_card
@@ -40,6 +39,7 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.node import Node
+from agentworld_util.clock import unix_ms
 from tests.simulation.kernel import Violation
 from tests.unit.control.control_planes import Killed, MemoryBackend
 from tests.unit.node.material import WORLD, identity, peer_id, signer

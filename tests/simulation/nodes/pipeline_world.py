@@ -11,12 +11,12 @@ from typing import Any
 
 import cbor2
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import encode_value
 from agentworld_core.messages import ActionEnvelope, BlockBundle
 from agentworld_core.ordering.mempool import Mempool
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_node.node import Node
+from agentworld_util.clock import monotonic_ms
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.faults import FAULTS, choose_machines
 from tests.simulation.nodes.machine import Machine

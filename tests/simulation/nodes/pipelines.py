@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from agentworld_client.submit import Agent
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import AgentWorldError, NonceUsed, NotFound
 from agentworld_core.ledger.omissions import SET_ASIDE_MS, SetAside
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.ordering.mempool import agent_source
 from agentworld_core.ordering.turns import Queue
 from agentworld_node.node import Node
+from agentworld_util.clock import unix_ms
 from tests.simulation.nodes.clients import ANSWER_SECONDS, Client
 from tests.unit.node.material import WORLD, signer
 

@@ -8,13 +8,13 @@ import dataclasses
 import pytest
 
 from agentworld_client.submit import Agent
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
 from agentworld_core.ledger.dispute_notices import NOTICE_VALID_MS
 from agentworld_core.ledger.vetoes import RESEND_WAIT_MS
 from agentworld_core.messages import PRECOMMIT, Receipt, Vote
+from agentworld_util.clock import unix_ms
 from tests.effort import few_of
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.disputes import DIFFERS, DISPUTES, FAULTS, PLAIN, with_dispute

@@ -19,7 +19,7 @@ from agentworld.sources import open_source, run_to_completion
 from agentworld.tracebacks import format_failure
 from agentworld.world import World
 from agentworld_client.audit.history import Step
-from agentworld_client.overrides import hash_value
+from agentworld_client.scripts.overrides import hash_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import execute
 from agentworld_core.ledger.solo import solo_header

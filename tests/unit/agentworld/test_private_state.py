@@ -14,7 +14,7 @@ from agentworld.world import RuleFailed, World
 from agentworld_cli.app import app
 from agentworld_client.description import described_by, description_of
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.json_format import events_document, receipt_document
+from agentworld_client.formats.json_format import events_document, receipt_document
 from agentworld_client.visibility import (
     MAX_SCANNED_ENTRIES,
     PlayerState,

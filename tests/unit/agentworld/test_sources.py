@@ -21,8 +21,8 @@ from agentworld_cli.app import app
 from agentworld_client.errors import GatewayError, VerificationFailed
 from agentworld_client.keys import generate
 from agentworld_client.submit import Agent
-from agentworld_client.util.os_errors import SystemRefused
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthorized
+from agentworld_util.os_errors import SystemRefused
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 ROOT_LABEL = "state root"

@@ -24,7 +24,7 @@ import pytest
 from agentworld import experiments
 from agentworld.experiments import batch_run
 from agentworld.world import World
-from agentworld_client.util.os_errors import SystemRefused
+from agentworld_util.os_errors import SystemRefused
 
 RULES = """
 from agentworld import every_beat, start

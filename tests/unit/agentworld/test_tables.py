@@ -12,8 +12,8 @@ from agentworld.experiments import batch_run
 from agentworld.world import BEGINNING_MS, World
 from agentworld_cli.app import app
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.columns import merge_columns
 from agentworld_core.errors import InvalidField, NotFound
+from agentworld_util.columns import merge_columns
 
 GARDEN = """from agentworld import emit, on, rows
 

@@ -25,16 +25,16 @@ from agentworld_cli.foreground import read_config
 from agentworld_cli.suggestions import format_command
 from agentworld_client import gateway as gateway_module
 from agentworld_client import submit as submit_module
-from agentworld_client.credentials import Credentials, Endpoint
+from agentworld_client.access.credentials import Credentials, Endpoint
 from agentworld_client.keys import save
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.engine import engine_name
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.messages import RevokedKey
 from agentworld_core.signing import unsigned_id
 from agentworld_node.node import Node
 from agentworld_node.util.lazy_sandbox import LazySandbox
+from agentworld_util.engine import engine_name
 from tests.effort import few_of
 from tests.unit.client.scripted import ScriptedGateway, hang_up, refusal, scripted
 from tests.unit.node.conftest import ALONE

@@ -15,9 +15,9 @@ from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.target import choose_target, dev_world_dir
 from agentworld_cli.local_worlds import only_running_world_dir, record_world, world_dir_by_name
 from agentworld_cli.suggestions import format_command
+from agentworld_client.access.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_supervisor.lockfile import SupervisorLock, SupervisorRecord, write_record
 from tests.unit.cli.test_local_worlds import base, create_world_dir, invoke

@@ -5,7 +5,7 @@ from __future__ import annotations
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.node_status import describe_revocation_sync
-from agentworld_client.status import MemberRevocations, Reconciliation
+from agentworld_client.nodes.status import MemberRevocations, Reconciliation
 
 NOON = 1_767_268_800_000
 

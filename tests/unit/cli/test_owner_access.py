@@ -11,7 +11,7 @@ import pytest
 from agentworld_cli import owner_access
 from agentworld_cli.local_worlds import LocalWorld
 from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_client.credentials import find_replacement, set_endpoint_finder
+from agentworld_client.access.credentials import find_replacement, set_endpoint_finder
 from agentworld_supervisor.lockfile import SupervisorLock
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 

@@ -11,8 +11,8 @@ from typer.testing import CliRunner
 from agentworld_cli.app import app
 from agentworld_cli.formats import Output
 from agentworld_cli.output import print_error
-from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import InvalidField
+from agentworld_util.redaction import without_credentials
 
 LINK = "https://127.0.0.1:1/invite/SECRET.fingerprint"
 WITH_PASSWORD = "http://ada:SECRET@127.0.0.1:1"

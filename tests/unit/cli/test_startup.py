@@ -134,7 +134,7 @@ def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize("module", few_of(["agentworld_cli.commands.verify", "agentworld_client.util.extras", "typer"]))
+@pytest.mark.parametrize("module", few_of(["agentworld_cli.commands.verify", "agentworld_util.extras", "typer"]))
 def test_ctrl_c_during_imports_exits_silently_with_130(module: str) -> None:
     press = f"""
 import sys

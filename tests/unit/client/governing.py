@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor
+from agentworld_client.governance.client import Governor
 from agentworld_client.submit import Agent
 from tests.unit.node.material import WORLD, signer
 

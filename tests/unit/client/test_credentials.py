@@ -12,21 +12,21 @@ import pytest
 from aiohttp import web
 
 from agentworld_cli.suggestions import format_command
-from agentworld_client import credential_lookup, credentials
+from agentworld_client.access import credential_lookup, credentials
+from agentworld_client.access.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialFile, CredentialLookup
+from agentworld_client.access.credentials import Credentials, register_credentials
+from agentworld_client.access.links import add_audiences, split_link
 from agentworld_client.agent import commit
-from agentworld_client.credential_lookup import PREVIOUS_TOKEN_SECONDS, CredentialFile, CredentialLookup
-from agentworld_client.credentials import Credentials, register_credentials
+from agentworld_client.connection.exactly_once import error_results, may_be_committed
 from agentworld_client.errors import GatewayError, OutcomeUnknown
-from agentworld_client.exactly_once import error_results, may_be_committed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.links import add_audiences, split_link
 from agentworld_client.mcp import watch
 from agentworld_client.submit import Agent
-from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, Unauthenticated
 from agentworld_core.messages import Actions
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.redaction import redact_urls
 from tests.authority import Authority
 from tests.unit.client.scripted import hang_up, refusal, scripted
 from tests.unit.core.ledger.chains import Chain

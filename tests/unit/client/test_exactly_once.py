@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from agentworld_client import exactly_once
 from agentworld_client.agent import commit
+from agentworld_client.connection import exactly_once
+from agentworld_client.connection.exactly_once import Turns
 from agentworld_client.errors import OutcomeUnknown
-from agentworld_client.exactly_once import Turns
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import decode, encode_value

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from agentworld_client import exactly_once
+from agentworld_client.connection import exactly_once
+from agentworld_client.connection.exactly_once import Submission
 from agentworld_client.errors import GatewayUnreachable
-from agentworld_client.exactly_once import Submission
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value
 from agentworld_core.errors import NonceUsed

@@ -17,7 +17,7 @@ from agentworld_client.audit import id_search
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.startup import Startup
+from agentworld_client.nodes.startup import Startup
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld

@@ -9,10 +9,10 @@ import re
 import pytest
 
 from agentworld.world import World
-from agentworld_client import key_rings
 from agentworld_client.agent import connect
-from agentworld_client.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.errors import ActionNotTaken, GatewayError
+from agentworld_client.identity import key_rings
+from agentworld_client.identity.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_client.keys import generate, load, save
 from agentworld_client.submit import submit_all
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Unauthorized, Unsupported

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.agent_keys import SEED_VARIABLE, derive_key
-from agentworld_client.util.secret_files import read_secret
+from agentworld_client.identity.agent_keys import SEED_VARIABLE, derive_key
 from agentworld_core.errors import InvalidField
 from agentworld_core.signing import Ed25519Signer
+from agentworld_util.secret_files import read_secret
 
 SEED = "a" * 64
 

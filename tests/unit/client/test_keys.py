@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.agent_keys import kept
+from agentworld_client.identity.agent_keys import kept
 from agentworld_client.keys import generate, load, save
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, NotFound
@@ -53,7 +53,7 @@ def test_key_file_is_not_overwritten_by_default(tmp_path: Path, text_snapshot: S
 
 def test_save_syncs_the_directory_after_creating_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names: list[list[str]] = []
-    monkeypatch.setattr("agentworld_client.util.files.sync_directory", lambda folder: names.append(os.listdir(folder)))
+    monkeypatch.setattr("agentworld_util.files.sync_directory", lambda folder: names.append(os.listdir(folder)))
     save(generate(), tmp_path / "ada.pem")
     assert "ada.pem" in names[-1]
 

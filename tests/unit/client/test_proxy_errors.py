@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from aiohttp import web
 
+from agentworld_client.connection.transport import UNKNOWN_ROUTE_SECONDS
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.transport import UNKNOWN_ROUTE_SECONDS
 from agentworld_core.codec import encode
 from tests.unit.client.scripted import scripted
 from tests.unit.node.material import make_genesis, registrations

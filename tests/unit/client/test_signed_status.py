@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.signed_status import open_status, sign_status
+from agentworld_client.nodes.signed_status import open_status, sign_status
 from agentworld_core.errors import InvalidSignature
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import (
+from agentworld_client.nodes.status import (
     IN_SYNC,
     NO_PEER,
     ActiveModule,

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agentworld_client.util.file_locks import lock_file
+from agentworld_util.file_locks import lock_file
 
 HIDE_UNIX = """
 import asyncio, mmap, os, shutil, signal, socket, sys, tempfile  # the standard library knows its real platform
@@ -53,12 +53,13 @@ def run_without_unix(program: str, directory: Path, *arguments: str) -> None:
 def test_the_client_is_imported_and_stores_and_locks_keys(tmp_path: Path) -> None:
     program = """
 import importlib, pathlib, pkgutil
-import agentworld_client
+import agentworld_client, agentworld_util
 from agentworld_client.agent import connect
-from agentworld_client.util.file_locks import locked_directory
-from agentworld_client.util.files import write_atomically
+from agentworld_util.file_locks import locked_directory
+from agentworld_util.files import write_atomically
 
-for module in pkgutil.walk_packages(agentworld_client.__path__, "agentworld_client."):
+modules = [*pkgutil.walk_packages(agentworld_client.__path__, "agentworld_client.")]
+for module in [*modules, *pkgutil.walk_packages(agentworld_util.__path__, "agentworld_util.")]:
     if module.name not in ("agentworld_client.mcp.server", "agentworld_client.bucket.object_store"):  # they need extras
         importlib.import_module(module.name)
 with locked_directory(pathlib.Path()):

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
+from agentworld_client.nodes.status import IN_SYNC, LAGGING, Epoch, NodeStatus
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.membership import reconcile_membership
 from agentworld_control.membership_result import MembershipResult, Observation

@@ -10,7 +10,7 @@ import functools
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.status import MemberSeen
+from agentworld_client.nodes.status import MemberSeen
 from agentworld_control.party import build_card
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.ledger.genesis import genesis_hash

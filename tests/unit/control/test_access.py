@@ -11,14 +11,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import load_pem_x509_certificate as load_pem
 
-from agentworld_client.util import certificates
-from agentworld_client.util.clock import unix_ms
 from agentworld_control.access import AccessInputs, AccessPlan, plan_access
 from agentworld_control.access_status import access_conditions, access_status
 from agentworld_core.access import AccessPolicy, ClientRules, ServerCertificate, TokenGrant, token_digest
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.world_spec import WorldSpec
+from agentworld_util import certificates
+from agentworld_util.clock import unix_ms
 from tests.authority import Authority
 
 DAY_MS = 86_400_000

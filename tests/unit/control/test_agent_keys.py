@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from agentworld_client import keys
-from agentworld_client.governance import commit, read_record
+from agentworld_client.governance.client import commit, read_record
 from agentworld_control.agent_keys import plan
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.agent_keys.requests import build_request

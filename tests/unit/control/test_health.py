@@ -13,7 +13,15 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import IN_SYNC, ActiveModule, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
+from agentworld_client.nodes.status import (
+    IN_SYNC,
+    ActiveModule,
+    Epoch,
+    Head,
+    MemberRevocations,
+    NodeStatus,
+    Reconciliation,
+)
 from agentworld_control.conditions import Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings

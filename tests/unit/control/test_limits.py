@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.world_limits import FUEL, STATE
+from agentworld_client.governance.world_limits import FUEL, STATE
 from agentworld_control.limits.apply import apply_limits
 from agentworld_control.limits.status import LimitsStatus, parse_status
 from agentworld_control.proposals.status import Blocked

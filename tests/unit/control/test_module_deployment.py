@@ -20,7 +20,7 @@ from agentworld_cli.formats import Output
 from agentworld_client import keys
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.governance import Governor, commit_all, read_proposal, read_record
+from agentworld_client.governance.client import Governor, commit_all, read_proposal, read_record
 from agentworld_control.modules import deploy
 from agentworld_control.modules.build import BuiltModule, download_files
 from agentworld_control.modules.plan import Deployment

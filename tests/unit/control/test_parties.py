@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 from agentworld_cli.app import app
 from agentworld_cli.commands import governance
-from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
+from agentworld_client.nodes.status import IN_SYNC, MemberSeen, NodeStatus, in_step
 from agentworld_control.backend import SignedDocuments
 from agentworld_control.party import build_invitation
 from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld

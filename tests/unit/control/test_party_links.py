@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.status import IN_SYNC, NOT_COMPARED, SYNCING, MemberSeen, NodeStatus
+from agentworld_client.nodes.status import IN_SYNC, NOT_COMPARED, SYNCING, MemberSeen, NodeStatus
 from agentworld_control.party_links import CONNECT_GRACE_MS, check_party_links
 from tests.unit.control.parties import SharedPoller, SharedWorld
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture

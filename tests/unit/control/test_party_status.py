@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
+from agentworld_client.nodes.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_supervisor.status import WorldState
 from tests.unit.control.parties import Party, SharedWorld

@@ -19,7 +19,7 @@ import pytest
 
 from agentworld_client.bucket.block_segment import PackedBlock, compress, decode_segment, encode_segment
 from agentworld_client.bucket.layout import Head, SegmentName, encode_head, parse_head
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
 from agentworld_core.errors import AgentWorldError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.consensus.certificates import check_certificate, verify_proposal, verify_vote
 from agentworld_core.consensus.equivocation import check_equivocation
 from agentworld_core.ledger.fork_state import FirstState, import_fork_state

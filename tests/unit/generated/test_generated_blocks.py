@@ -17,7 +17,7 @@ import pytest
 
 from agentworld.modules import engine
 from agentworld_client.events import index_of, keys_of
-from agentworld_client.json_format import events_document
+from agentworld_client.formats.json_format import events_document
 from agentworld_core import native
 from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.block import block_hash_of

@@ -12,8 +12,8 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import connect
-from agentworld_client.agent_keys import kept
 from agentworld_client.errors import ActionNotTaken, OutcomeUnknown
+from agentworld_client.identity.agent_keys import kept
 from agentworld_client.keys import load, save
 from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized

@@ -17,8 +17,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.files import write_atomically
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.access import PlayerRules
 from agentworld_core.ids import topic
 from agentworld_core.membership.directory import revoked_key
@@ -31,6 +30,7 @@ from agentworld_node.membership.revocation_sync import SharedCheckpoints
 from agentworld_node.network.interface import Peer
 from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
+from agentworld_util.files import write_atomically
 from tests.signing_keys import IssuerKey
 from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.node.alerts.conftest import Receiver, receiver

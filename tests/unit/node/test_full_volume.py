@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_node import disk_monitor
 from agentworld_node.ledger import persistence
 from agentworld_node.node import Node

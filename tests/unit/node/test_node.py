@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import NO_PEER
+from agentworld_client.nodes.status import NO_PEER
 from agentworld_core import native
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, StateMismatch, WrongWorld

@@ -16,14 +16,14 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from agentworld_client.credentials import Endpoint
-from agentworld_client.util.files import write_atomically
-from agentworld_client.util.os_errors import raise_open_file_limit
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.storage.filesystem import File, sync_tree
 from agentworld_supervisor import interfaces
 from agentworld_supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
+from agentworld_util.files import write_atomically
+from agentworld_util.os_errors import raise_open_file_limit
 from tests.prerequisites import needs_linux
 from tests.waiting import eventually
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_node.time_control import TIME_FILE, TimeControl, TimeState, encode_time_state
+from agentworld_util.clock import monotonic_ms
 
 
 async def test_step_releases_waiters_even_if_the_node_loads_it_after_its_deadline(tmp_path: Path) -> None:

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from importlib import metadata
 from typing import Any
 
-from agentworld_client.credentials import Credentials
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.status import (
+from agentworld_client.nodes.status import (
     AlertsState,
     Epoch,
     EvidenceSummary,

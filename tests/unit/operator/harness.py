@@ -6,7 +6,6 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_operator.cache.references import REFERENCED_KINDS
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.pods import Image
@@ -15,6 +14,7 @@ from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.progress import poll_world
 from agentworld_operator.reconcile.world import reconcile_world
 from agentworld_operator.settings import Settings
+from agentworld_util.clock import timestamp
 from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.fake_kube import FakeKube, Killed

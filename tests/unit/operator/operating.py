@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-from agentworld_client.util.clock import timestamp
 from agentworld_operator.cache.changes import WorldKey
 from agentworld_operator.controller import Controller
 from agentworld_operator.kube import OWN_KINDS, Query
+from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness
 from tests.waiting import eventually
 

@@ -13,7 +13,7 @@ import zlib
 from typing import Any
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.status import NO_PEER, NOT_COMPARED, NodeStatus, SyncKind
+from agentworld_client.nodes.status import NO_PEER, NOT_COMPARED, NodeStatus, SyncKind
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import (
     FORKED,

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.credentials import NodeIdentityCheck, internal_credentials
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.access.credentials import NodeIdentityCheck, internal_credentials
 from agentworld_core.access import AccessPolicy
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.pod_state import is_protected
 from agentworld_operator.resources.objects import data_of, to_base64
+from agentworld_util.clock import unix_ms
 from tests.authority import Authority
 from tests.unit.operator import buckets
 from tests.unit.operator.harness import START_MS, Harness, running

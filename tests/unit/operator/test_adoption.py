@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.controller import Controller
 from agentworld_operator.plan.files import genesis_config_map
+from agentworld_util.clock import timestamp
 from tests.effort import few_of
 from tests.unit.operator import harness as harnesses
 from tests.unit.operator.harness import Harness

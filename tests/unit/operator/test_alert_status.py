@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import AlertsState, LastAlert, ReplayState, SinkState
+from agentworld_client.nodes.status import AlertsState, LastAlert, ReplayState, SinkState
 from tests.unit.operator.harness import START_MS, Harness, running
 
 ALERTS = ("True", "AsExpected")

@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.util.ca_bundle import create_tls_context
-from agentworld_client.util.clock import timestamp
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.planning.topology import plan_world
@@ -18,6 +16,8 @@ from agentworld_operator.plan.identity_grants import check_grant, parse_grants
 from agentworld_operator.plan.pods import Image, validator_pod
 from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
+from agentworld_util.ca_bundle import create_tls_context
+from agentworld_util.clock import timestamp
 from tests.private_cloud import create_certificates, private_cloud
 from tests.unit.core.manifests.samples import world
 from tests.unit.operator.fake_nodes import secret

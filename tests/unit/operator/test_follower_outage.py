@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from agentworld_client.status import MAX_MISSED_BLOCKS, NodeStatus
+from agentworld_client.nodes.status import MAX_MISSED_BLOCKS, NodeStatus
 from agentworld_core.consensus.status import NO_QUORUM, ProgressVerdict
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.plan.readiness import is_follower_left_behind, serves_clients

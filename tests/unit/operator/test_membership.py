@@ -12,7 +12,7 @@ from collections import Counter
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import MemberRevocations, Reconciliation
+from agentworld_client.nodes.status import MemberRevocations, Reconciliation
 from agentworld_core.codec import encode
 from agentworld_core.ids import peer_id_of
 from agentworld_core.messages import Revocation

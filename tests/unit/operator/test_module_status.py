@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from agentworld_cli.kubectl.status import build_world_state
-from agentworld_client.status import ActiveModule, FailingRule, Head, NodeStatus
+from agentworld_client.nodes.status import ActiveModule, FailingRule, Head, NodeStatus
 from agentworld_control.modules.observed import describe_failures, observe_modules
 from agentworld_control.modules.plan import Deployment
 from agentworld_operator.modules import build, reconcile

@@ -14,7 +14,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agentworld_client.util.clock import timestamp
 from agentworld_control.modules.build import BuildFailed, BuiltModule, encode_build_output
 from agentworld_control.modules.plan import Deployment
 from agentworld_core.errors import InvalidField
@@ -24,6 +23,7 @@ from agentworld_operator.fence import check_fence
 from agentworld_operator.modules import build, reconcile
 from agentworld_operator.resources.module_records import MODULE_LABEL
 from agentworld_operator.resources.objects import files_of
+from agentworld_util.clock import timestamp
 from tests.counter import CODE, MANIFEST
 from tests.unit.operator import test_objects
 from tests.unit.operator.fake_kube import Killed, Object

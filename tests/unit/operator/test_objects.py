@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from kubernetes_validate import validate
 
-from agentworld_client.util.clock import parse_time
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.planning.genesis import build_genesis
 from agentworld_core.planning.rollout import RESTARTED_AT
@@ -26,6 +25,7 @@ from agentworld_operator.plan.pods import (
 )
 from agentworld_operator.plan.sinks import plan_sinks
 from agentworld_operator.resources.objects import labels, selector
+from agentworld_util.clock import parse_time
 from tests.unit.core.manifests.samples import validator, world
 
 IMAGE = Image(reference="node:1")

@@ -8,12 +8,12 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.kubectl.status import build_world_state
-from agentworld_client.util.clock import timestamp
 from agentworld_control.conditions import MAX_MESSAGE_LENGTH, true
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.kube_nodes import ZONE_LABEL, KubeNode
 from agentworld_operator.reconcile.kube_nodes import MAX_AGE_MS, KubeNodes
 from agentworld_operator.status.dead_nodes import with_advice
+from agentworld_util.clock import timestamp
 from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import founder

@@ -7,9 +7,9 @@ import re
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import AlertsState, ReplayState
-from agentworld_client.util.clock import timestamp
+from agentworld_client.nodes.status import AlertsState, ReplayState
 from agentworld_operator.reconcile.redelivery import REPLAY_NOW
+from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness, running
 
 LEASE = "aurora-replay-aurora-1"

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.ids import peer_id_of
 from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.reconcile.world import reconcile_world
+from agentworld_util.clock import timestamp
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness, running
 

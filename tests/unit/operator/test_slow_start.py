@@ -3,7 +3,7 @@
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.startup import Startup
+from agentworld_client.nodes.startup import Startup
 from agentworld_operator.reconcile.world import reconcile_world
 from tests.unit.operator.harness import Harness, running
 

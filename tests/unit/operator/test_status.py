@@ -7,9 +7,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import NodeStatus
-from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions
 from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
@@ -17,6 +15,8 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.reconcile.poll import fingerprint, select_authentic
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
+from agentworld_util.clock import timestamp
+from agentworld_util.text import listing
 from reference import conditions as conditions_page
 
 READY = Condition(type="Ready", status="True", reason="AsExpected", message="fine")

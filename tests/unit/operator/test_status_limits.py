@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.status import AlertsState, LastAlert, NodeStatus
+from agentworld_client.nodes.status import AlertsState, LastAlert, NodeStatus
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.kube_nodes import accepts_pod, parse_kube_node
 from agentworld_operator.resources.objects import SELECTED_NODE, Object
+from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness, running
 
 TAINT = {"key": "team", "value": "a", "effect": "NoSchedule"}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_client.status import UnrecordedBan
+from agentworld_client.nodes.status import UnrecordedBan
 from agentworld_operator.resources.objects import to_base64
 from tests.unit.operator.harness import running
 from tests.unit.operator.test_access import APPLIED, condition, entry, policy_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util.clock import timestamp
 from agentworld_core.planning.topology import TRANSFER_TO
+from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness, running
 
 LEASE = "aurora-sequencer"

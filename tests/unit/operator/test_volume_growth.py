@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.volumes import Growth, plan_growth
 from tests.unit.operator.harness import Harness, running

@@ -13,7 +13,7 @@ import pytest
 import agentworld
 from agentworld.testing import call
 from agentworld.world import World
-from agentworld_client.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS, BuildWarning, limit_warnings
+from agentworld_client.scripts.build_warnings import MAX_WARNING_LENGTH, MAX_WARNINGS, BuildWarning, limit_warnings
 from agentworld_control.modules.build import build_arguments, decode_build_output
 from agentworld_sandbox.scripts import build_script
 from tests.unit.cli.test_cli import invoke

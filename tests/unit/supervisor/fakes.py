@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from agentworld_client.status import IN_SYNC, LAGGING, AlertsState, Epoch, Head, NodeStatus
+from agentworld_client.nodes.status import IN_SYNC, LAGGING, AlertsState, Epoch, Head, NodeStatus
 from agentworld_core.access import AccessPolicy
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import AgentWorldError, NotAvailable, StateMismatch

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.access import AccessPolicy
 from agentworld_supervisor.access_secrets import save_access_secrets
 from agentworld_supervisor.endpoints import find_endpoint
 from agentworld_supervisor.manifests import parse_documents
+from agentworld_util.clock import unix_ms
 from tests.authority import Authority
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from agentworld_cli.world_view import print_world
-from agentworld_client.governance import manifest_for
-from agentworld_client.status import ActiveModule, FailingRule, NodeStatus
+from agentworld_client.governance.client import manifest_for
+from agentworld_client.nodes.status import ActiveModule, FailingRule, NodeStatus
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
 from agentworld_control.modules.checkpoint import Checkpoint
 from agentworld_control.modules.plan import Deployment

@@ -16,7 +16,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.errors import StateMismatch
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.ordering.rate import RateLimit

@@ -12,7 +12,6 @@ import pytest
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.util.files import user_data_dir
 from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_control.restore.plan import RestorePlan
 from agentworld_control.restore.restore_point import RestorePoint
@@ -23,6 +22,7 @@ from agentworld_node.storage.world_file import WORLD_DB
 from agentworld_supervisor import restore as restoring
 from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.manifests import parse_documents
+from agentworld_util.files import user_data_dir
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.manifests.samples import manifest

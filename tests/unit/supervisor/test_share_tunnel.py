@@ -14,7 +14,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.api import budget, limits

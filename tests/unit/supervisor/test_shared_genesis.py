@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.util.clock import unix_ms
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync.clocks import GET_TIME
 from agentworld_supervisor.shared_genesis import GenesisExchange
+from agentworld_util.clock import unix_ms
 from tests.memory_network import MemoryHub
 from tests.unit.control.parties import SharedWorld
 

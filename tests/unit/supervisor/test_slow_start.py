@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 from aiohttp import web
 
-from agentworld_client.startup import Startup
+from agentworld_client.nodes.startup import Startup
 from agentworld_core.errors import TimedOut
 from agentworld_supervisor import waiting
 from agentworld_supervisor.status import NodeState, WorldState, describe_changes

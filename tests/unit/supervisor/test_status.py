@@ -11,7 +11,7 @@ from rich.console import Console
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.world_view import PlainView, headline, key_rows, world_table
-from agentworld_client.status import StorageSummary
+from agentworld_client.nodes.status import StorageSummary
 from agentworld_supervisor.status import (
     MembershipKeyState,
     NodeState,

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from agentworld_client.status import Head, NodeStatus
+from agentworld_client.nodes.status import Head, NodeStatus
 from agentworld_supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import refusal, scripted
 

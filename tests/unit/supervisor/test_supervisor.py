@@ -59,7 +59,7 @@ async def test_missing_libp2p_is_an_error_only_if_requested(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int]
 ) -> None:
     await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
-    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
+    monkeypatch.setattr("agentworld_util.extras.find_spec", lambda name: None if name == "libp2p" else name)
 
     def notices(**network: bool) -> str:
         given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).manifests

@@ -16,7 +16,6 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
-from agentworld_client.util.os_errors import SystemRefused
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_supervisor.files import write_file
 from agentworld_supervisor.lockfile import (
@@ -35,6 +34,7 @@ from agentworld_supervisor.lockfile import (
 from agentworld_supervisor.ports import free_port, is_free
 from agentworld_supervisor.processes import last_line, start_time
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.os_errors import SystemRefused
 from tests.prerequisites import needs_linux
 from tests.unit.supervisor.fakes import OneMachine, declared, key, world
 

@@ -15,7 +15,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.status import StorageSummary, storage_of
+from agentworld_client.nodes.status import StorageSummary, storage_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.planning.node_config import Instance, LeaseConfig
 from agentworld_node.backup.ownership import TAKEOVER_SECONDS

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec, StorageSpec

@@ -23,8 +23,6 @@ from agentworld_client.audit.export import export
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayUnreachable, VerificationFailed
-from agentworld_client.util.engine import engine_name
-from agentworld_client.util.os_errors import SystemRefused
 from agentworld_core import codec, native
 from agentworld_core.errors import StateMismatch
 from agentworld_core.hashing import content_id
@@ -36,6 +34,8 @@ from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_sandbox import WasmSandbox, engine
+from agentworld_util.engine import engine_name
+from agentworld_util.os_errors import SystemRefused
 from tests.unit.cli.commands.test_offline_audit import document, invoke, write_data_dir
 from tests.unit.client.chain_source import ChainSource, a_chain, forged
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, header, make_batch, make_genesis

@@ -23,7 +23,7 @@ from agentworld_cli.local_worlds import LocalWorld, record_world
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import Governor, manifest_for
+from agentworld_client.governance.client import Governor, manifest_for
 from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.messages import Directory

@@ -19,9 +19,9 @@ from agentworld_client.events import EventFilter
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import Moment
 from agentworld_client.query.extent import End
-from agentworld_client.util.child_process import agentworld_command
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, NotFound
+from agentworld_util.child_process import agentworld_command
+from agentworld_util.clock import unix_ms
 from tests.effort import seeds
 from tests.history_questions import ask_random_questions, read_everything
 from tests.unit.cli.commands.test_events import HOUR_MS, MARKET

@@ -8,7 +8,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.network import find_problems
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER, ProgressVerdict
 
 WELL = NodeStatus(node_id="v0", sync_state="in_sync")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client import entry_limit
+from agentworld_client.formats import entry_limit
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.node import Node
 from tests.unit.cli.test_cli import Background, ada, background, invoke, material, node

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agentworld_cli.dev.event_lines import _PROBLEM_COLORS, event_line
-from agentworld_client.event_text import HIDDEN_KINDS, SENTENCES
+from agentworld_client.formats.event_text import HIDDEN_KINDS, SENTENCES
 from agentworld_core.world.events import EVENT_KINDS
 
 

@@ -25,7 +25,6 @@ from agentworld_cli.app import FAILED, NO_ANSWER
 from agentworld_cli.kubectl import commands as kubectl_commands
 from agentworld_cli.kubectl import operator_liveness
 from agentworld_cli.kubectl.runner import parse_error
-from agentworld_client.util.clock import lease_time, unix_ms
 from agentworld_control.modules.status import module_status
 from agentworld_control.operator_lease import ELECTION, LEASE, RENEWS_ON_DEMAND
 from agentworld_control.proposals.status import Blocked
@@ -39,6 +38,7 @@ from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_node.players.issuer_keys import IssuerKeys
 from agentworld_node.players.verifier import PlayerVerifier
+from agentworld_util.clock import lease_time, unix_ms
 from tests.unit.cli.test_startup import ROOT, python
 from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties

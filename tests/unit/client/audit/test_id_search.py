@@ -10,7 +10,7 @@ import pytest
 from agentworld_client.audit.id_search import ACTION, Found, IdKind, find_id, parse_height_or_id
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.short_ids import AmbiguousId, NotIndexed
+from agentworld_client.query.short_ids import AmbiguousId, NotIndexed
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.messages import BlockBundle
 from tests.unit.client.chain_source import ChainSource, a_chain

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from agentworld.history import read_history
-from agentworld_client.governance import Governor
+from agentworld_client.governance.client import Governor
 from agentworld_client.submit import Agent
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, manifest
 from tests.unit.core.world.modules.test_rows import ROLLBACK, write_row

@@ -15,7 +15,7 @@ from mcp import Client
 from agentworld.gateway import MemoryGateway
 from agentworld.world import World
 from agentworld_client.events import Event
-from agentworld_client.governance import Governor
+from agentworld_client.governance.client import Governor
 from agentworld_client.mcp.server import serving
 from agentworld_client.mcp.transcript_file import MAX_HELD_FILES
 from agentworld_client.rule_failures import RuleFailed

@@ -8,8 +8,8 @@ import time
 import pytest
 
 from agentworld_client.query.bounds import Moment, parse_bound
-from agentworld_client.util.clock import format_iso
 from agentworld_core.errors import InvalidField
+from agentworld_util.clock import format_iso
 
 NOW_MS = int(datetime.datetime(2027, 3, 29, 12, tzinfo=datetime.UTC).timestamp() * 1000)
 """A Monday. In Berlin, the day before it had 23 hours."""

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.status import FuelUse, MemberRevocations, Reconciliation
+from agentworld_client.nodes.status import FuelUse, MemberRevocations, Reconciliation
 from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
 from agentworld_core.consensus.status import COMPARING, IDLE, STORAGE_FULL, WriteProblem
 from agentworld_core.manifests.delivery_spec import RevocationSpec

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.errors import AgentWorldError

@@ -10,8 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.credentials import Credentials
-from agentworld_client.util.files import write_atomically
+from agentworld_client.access.credentials import Credentials
 from agentworld_control.tickets import TicketKey
 from agentworld_core.access import AccessPolicy, ClientRules, PlayerRules
 from agentworld_core.codec import decode_value, encode
@@ -20,6 +19,7 @@ from agentworld_node.access_file import AccessFile
 from agentworld_node.node import Node
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from agentworld_supervisor.ports import free_port
+from agentworld_util.files import write_atomically
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS
 from tests.socket_proxy import socket_proxy
 from tests.unit.client.governing import assign_key

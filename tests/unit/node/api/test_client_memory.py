@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.credentials import Endpoint
+from agentworld_client.access.credentials import Endpoint
 from agentworld_core.access import Client, Role
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.events import EVERYTHING
-from agentworld_client.json_format import document
+from agentworld_client.formats.json_format import document
 from agentworld_core.codec import decode_items, encode
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import EventSegment, WorldEvent

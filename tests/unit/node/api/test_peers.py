@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.hashing import content_id
 from agentworld_node.api import limits
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync.blobs import GET_CONTENT
+from agentworld_util.clock import monotonic_ms
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, peer_id, registrations
 from tests.unit.node.running import MemoryWorld, get, memory_world

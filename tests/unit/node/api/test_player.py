@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.agent import connect
-from agentworld_client.agent_keys import kept, key_path
 from agentworld_client.errors import GatewayError
+from agentworld_client.identity.agent_keys import kept, key_path
+from agentworld_client.identity.player_requests import sign_request, signed_content
 from agentworld_client.keys import generate, save
 from agentworld_client.player import PlayerWorld, find_player_key
-from agentworld_client.player_requests import sign_request, signed_content
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.signing import Ed25519Signer

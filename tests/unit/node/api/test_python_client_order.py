@@ -7,10 +7,11 @@ import random
 
 import pytest
 
-from agentworld_client import action_sender, submit
+from agentworld_client import submit
 from agentworld_client.agent import commit
+from agentworld_client.connection import action_sender
+from agentworld_client.connection.exactly_once import Turns
 from agentworld_client.errors import GatewayError
-from agentworld_client.exactly_once import Turns
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import submit_all
 from agentworld_core.errors import Busy

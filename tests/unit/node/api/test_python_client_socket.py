@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from agentworld_client import action_sender, action_socket
 from agentworld_client.agent import ConnectedAgent, commit
+from agentworld_client.connection import action_sender, action_socket
+from agentworld_client.connection.exactly_once import may_be_committed
 from agentworld_client.errors import GatewayError, GatewayUnreachable, OutcomeUnknown
-from agentworld_client.exactly_once import may_be_committed
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import Busy, Paused
 from tests.socket_proxy import STAGES, socket_proxy

@@ -7,8 +7,8 @@ import dataclasses
 import aiohttp
 import pytest
 
-from agentworld_client.credentials import Credentials
-from agentworld_client.status import NodeStatus
+from agentworld_client.access.credentials import Credentials
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.token_revocations import update_revocations
 from agentworld_core.access import ROLE_LIMIT_HEADER, AccessPolicy
 from agentworld_core.errors import Unauthenticated

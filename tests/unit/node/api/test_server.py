@@ -18,8 +18,8 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
+from agentworld_client.formats.json_format import document
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.json_format import document
 from agentworld_core.codec import decode, encode
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash

@@ -14,8 +14,8 @@ import aiohttp
 import pytest
 
 from agentworld.world import World
+from agentworld_client.access.credentials import Endpoint
 from agentworld_client.agent import connect
-from agentworld_client.credentials import Endpoint
 from agentworld_client.description import description_of
 from agentworld_core.access import Client, Role, limit_role
 from agentworld_core.codec import encode

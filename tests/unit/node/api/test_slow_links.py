@@ -11,10 +11,10 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from agentworld_client.agent import commit
+from agentworld_client.connection.progress import MIN_BYTES_PER_TIMEOUT, extend_deadline
+from agentworld_client.connection.transfer import Transfer
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.progress import MIN_BYTES_PER_TIMEOUT, extend_deadline
-from agentworld_client.transfer import Transfer
 from agentworld_core.hashing import content_id
 from agentworld_node.api import limits
 from tests.unit.node.material import registrations

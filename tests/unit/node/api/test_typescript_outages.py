@@ -10,7 +10,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from agentworld_client.links import add_audiences
+from agentworld_client.access.links import add_audiences
 from tests.prerequisites import needs_nodejs
 from tests.socket_proxy import socket_proxy
 from tests.unit.node.api.test_typescript_client import FAST_RETRIES, run

@@ -14,7 +14,7 @@ import pytest
 from obstore.store import MemoryStore
 
 from agentworld_client.bucket.object_store import ObjectStore
-from agentworld_client.status import NodeStatus, storage_of
+from agentworld_client.nodes.status import NodeStatus, storage_of
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import Instance, NodeSettings, Place, SealedKeys

@@ -10,7 +10,7 @@ import pytest
 from obstore.store import MemoryStore
 
 from agentworld_client.audit.checkpoint import chain_before
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.errors import NotFound
 from agentworld_node.snapshots import replay as snapshot_builder
 from agentworld_node.sync import backfill, bucket_fallback

@@ -11,12 +11,12 @@ import pytest
 from agentworld_cli.bucket_restore import open_bucket
 from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
-from agentworld_client.util.ca_bundle import parse_ca_bundle
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FILE
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.alerts.sinks import SinkFailed, _post
 from agentworld_supervisor.manifests import RefusedManifests, parse_documents
+from agentworld_util.ca_bundle import parse_ca_bundle
 from tests.private_cloud import Cloud, create_certificates, private_cloud
 
 pytestmark = pytest.mark.real_time

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.util import clock
 from agentworld_core.messages import BlockBundle, Round
 from agentworld_core.signing import add_signature
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.beat_timer import BeatTimer
+from agentworld_util import clock
 from tests import clock as example
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signer

@@ -12,7 +12,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agentworld_client.util import clock
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_proposal
 from agentworld_core.hashing import content_id
@@ -29,6 +28,7 @@ from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.keyring import KeyDir, NodeKeyring
 from agentworld_node.util import aio
+from agentworld_util import clock
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.core.world.agents import action, register

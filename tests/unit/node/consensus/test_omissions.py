@@ -13,7 +13,6 @@ import pytest
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.submit import submit_all
-from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
 from agentworld_core.ledger import pacing
@@ -24,6 +23,7 @@ from agentworld_core.messages import Actions
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_admission
+from agentworld_util.clock import monotonic_ms, unix_ms
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.node.consensus.test_validator import refused, shorten_timeouts
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits, agent_source
@@ -19,6 +18,7 @@ from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.mempool_file import MempoolFile
+from agentworld_util.clock import monotonic_ms
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
 from tests.unit.node.rig import Rig, rig

@@ -15,7 +15,7 @@ from agentworld.modules import engine
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.description import described_by
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.status import FailingRule, NodeStatus
+from agentworld_client.nodes.status import FailingRule, NodeStatus
 from agentworld_control.modules.deploy import deploy_module
 from agentworld_core.messages import genesis_module
 from agentworld_core.world.modules.manifest import parse_manifest

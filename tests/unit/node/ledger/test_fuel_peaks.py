@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_client.status import FuelUse
+from agentworld_client.nodes.status import FuelUse
 from agentworld_core.world.state import GOVERNED_FUEL
 from agentworld_node.ledger.fuel_peaks import SLOT_MS, SLOTS, FuelPeaks
 from tests.unit.core.world.modules.test_fuel import create_world

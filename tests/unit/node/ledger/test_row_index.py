@@ -12,8 +12,8 @@ import pytest
 
 from agentworld_client.audit.event_pages import read_pages
 from agentworld_client.events import EVERYTHING, EventFilter
-from agentworld_client.governance import Governor
-from agentworld_client.search_keys import index_keys, search_keys
+from agentworld_client.governance.client import Governor
+from agentworld_client.query.search_keys import index_keys, search_keys
 from agentworld_client.submit import Agent
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import NotFound

@@ -12,7 +12,6 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.util.clock import unix_ms
 from agentworld_core import signing
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
@@ -23,6 +22,7 @@ from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.membership.draft_exchange import DRAFTS_PER_KEY, FOUNDING, GOSSIP, DraftExchange
+from agentworld_util.clock import unix_ms
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 from tests.unit.node import material

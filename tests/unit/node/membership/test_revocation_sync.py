@@ -9,8 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agentworld_client.status import NO_PEER, NOT_COMPARED
-from agentworld_client.util.clock import unix_ms
+from agentworld_client.nodes.status import NO_PEER, NOT_COMPARED
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, Unauthorized
 from agentworld_core.ids import protocol, topic
@@ -22,6 +21,7 @@ from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.membership import revocation_sync
 from agentworld_node.membership.revocation_sync import RevocationComparer
 from agentworld_node.membership.service import SharedRevocations
+from agentworld_util.clock import unix_ms
 from tests.scraping import scraped
 from tests.unit.core.membership import worlds
 from tests.unit.node.material import Material, registrations, revocation, settings_of, signer

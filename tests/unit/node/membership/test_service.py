@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util import clock
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch, TooLarge
 from agentworld_core.ids import protocol, topic
@@ -23,6 +21,8 @@ from agentworld_node.membership import service as membership_module
 from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync.signed_set import TOLERATED_REFUSALS, SetComparison
+from agentworld_util import clock
+from agentworld_util.clock import monotonic_ms
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.node.rig import ME, rig

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agentworld_client.status import ISSUER_PENDING
+from agentworld_client.nodes.status import ISSUER_PENDING
 from agentworld_core.access import MAX_KEY_SET_BYTES, PlayerRules
 from agentworld_core.manifests.access_spec import IssuerSpec
 from agentworld_node.players import issuer_keys

@@ -7,7 +7,7 @@ from typing import Self
 
 import pytest
 
-from agentworld_client.disk_time import DAY, HOUR, MAX_SECONDS, describe_time_left, shortest_time_left
+from agentworld_client.nodes.disk_time import DAY, HOUR, MAX_SECONDS, describe_time_left, shortest_time_left
 from agentworld_node.storage.forecast import MAX_PERIODS, Forecast, Period, Sample, add_period, forecast
 
 RATE = 1000

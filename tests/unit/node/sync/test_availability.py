@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import MAX_MISSED_BLOCKS, NO_PEER, NOT_COMPARED, NodeStatus
+from agentworld_client.nodes.status import MAX_MISSED_BLOCKS, NO_PEER, NOT_COMPARED, NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.status import NO_QUORUM
 from agentworld_node.sync.outage import GRACE_MS

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core import peer_scores
 from agentworld_core.blob_protocol import MAX_IDS, MAX_RESPONSE_DATA_BYTES, PIECE_BYTES, Contents, GetContents, Pieces
 from agentworld_core.codec import decode, encode
@@ -22,6 +21,7 @@ from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import blobs as content_module
 from agentworld_node.sync.blobs import GET_CONTENT, PIECES_PER_REQUEST, BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
+from agentworld_util.clock import monotonic_ms
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import make_genesis, registrations
 from tests.unit.node.running import PATIENCE, MemoryWorld

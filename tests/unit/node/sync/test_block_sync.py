@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import check_equivocation, offender_of
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthorized
@@ -26,6 +25,7 @@ from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import block_sync as sync_module
 from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
 from agentworld_node.sync.peer_requests import PeerRequester
+from agentworld_util.clock import monotonic_ms
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_certificate, make_head, resign

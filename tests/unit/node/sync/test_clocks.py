@@ -15,13 +15,13 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_cli.commands.network import find_problems
 from agentworld_cli.commands.submit import _send
 from agentworld_cli.formats import Output
-from agentworld_client.clock_skew import find_skews
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import MemberSeen, NodeStatus
+from agentworld_client.nodes.clock_skew import find_skews
+from agentworld_client.nodes.status import MemberSeen, NodeStatus
 from agentworld_client.submit import Agent
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, TimedOut
 from agentworld_node.sync import clocks
+from agentworld_util.clock import unix_ms
 from tests.unit.node.material import PARAMETERS, Material, registrations, signer
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually

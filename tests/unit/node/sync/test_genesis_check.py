@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.status import MemberSeen
+from agentworld_client.nodes.status import MemberSeen
 from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField

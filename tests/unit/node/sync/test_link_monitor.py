@@ -11,7 +11,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.network import _find_status_problems, _print_peers, find_problems
 from agentworld_cli.node_status import _link_problems
-from agentworld_client.status import NodeStatus
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.slow_links import ROUND_TRIP_SAMPLES, TRANSFER_SAMPLES
 from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS
 from tests.scraping import scraped

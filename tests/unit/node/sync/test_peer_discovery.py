@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.discovery import key_of_block
 from agentworld_core.hashing import content_id
@@ -25,6 +24,7 @@ from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
 from agentworld_node.sync.peer_discovery import PeerFinder
 from agentworld_node.sync.peer_requests import PeerRequester, decode_request
 from agentworld_node.sync.state_sync import StateSync
+from agentworld_util.clock import monotonic_ms
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.membership.worlds import successor

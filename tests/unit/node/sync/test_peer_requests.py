@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, NotFound, TimedOut
 from agentworld_core.peer_scores import PeerScore
 from agentworld_core.transfer import MAX_COUNTED_BYTES
 from agentworld_node.network.interface import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.sync.peer_requests import PeerRequester
+from agentworld_util.clock import monotonic_ms
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.sync.slow_links import SlowDownloads
 

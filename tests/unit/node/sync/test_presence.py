@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.status import MemberSeen, NodeStatus
+from agentworld_client.nodes.status import MemberSeen, NodeStatus
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement

@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from agentworld_client.player_requests import Requester, check_key, record_document
+from agentworld_client.identity.player_requests import Requester, check_key, record_document
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding, NotFound, StateMismatch, Unauthorized, Unsupported
 from agentworld_core.world import agent_keys, sweep

@@ -1,0 +1,1 @@
+"""The requests, sockets and streams behind ``GatewayClient``, with their retries and deadlines."""

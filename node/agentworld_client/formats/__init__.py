@@ -1,0 +1,1 @@
+"""Present messages, state and events as JSON, table rows and sentences."""

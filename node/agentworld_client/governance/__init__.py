@@ -1,0 +1,1 @@
+"""Change a running world's modules and limits through proposals."""

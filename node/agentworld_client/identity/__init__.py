@@ -1,0 +1,1 @@
+"""The keys of agents, and the requests that they sign."""

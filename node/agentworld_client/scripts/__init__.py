@@ -1,0 +1,1 @@
+"""Facts and advice about rule scripts that need no sandbox."""

@@ -1,1 +1,0 @@
-"""Internal helpers for clocks, files, text and operating system errors."""

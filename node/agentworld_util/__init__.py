@@ -1,0 +1,1 @@
+"""Clocks, files, certificates, text and operating system errors, for every package above the core."""
