@@ -10,17 +10,23 @@ from __future__ import annotations
 import functools
 import os
 import time
+from pathlib import Path
 from typing import Any
 
 from agentworld_cli.local_worlds import candidate_dirs, local_worlds, loopback_port, node_dir_for_port
 from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_cli.pod_access import find_pod_endpoint
 from agentworld_client.access.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
-from agentworld_client.access.credentials import Endpoint, set_endpoint_finder
+from agentworld_client.access.credentials import Endpoint, internal_credentials, set_endpoint_finder
+from agentworld_core.access import ACCESS_FILE, AccessPolicy
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
+from agentworld_core.text_input import parse_json
 from agentworld_supervisor.endpoints import INTERNAL_KEY_FILE, find_endpoint
+from agentworld_util.os_errors import system_refused
 
 LOOKUP_SECONDS = 0.25
 """How long the result of a lookup is reused. A node needs longer than this to restart with or without protection."""
+POD_ACCESS_FILE = Path("/etc/agentworld/access", ACCESS_FILE)
+"""The file in which the pod of a protected node mounts the access policy."""
 
 
 def choose_access(context: Any) -> None:
@@ -61,3 +67,17 @@ def _default_gateway_with_tls() -> str:
     """Return the https:// form of the default gateway if a running local world serves it, or else an empty string."""
     url = DEFAULT_GATEWAY.replace("http:", "https:")
     return url if any(world.running and world.gateway == url for world in local_worlds()) else ""
+
+
+def find_pod_endpoint(url: str) -> Endpoint | None:
+    """Return the node's internal port in place of the default gateway, or None outside the pod of a protected node."""
+    if url != DEFAULT_GATEWAY:
+        return None
+    try:
+        data = POD_ACCESS_FILE.read_bytes()
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return None  # a user who may not read the file is an ordinary client
+    except OSError as error:
+        raise system_refused(error, "cannot read the node's access file") from error
+    policy = AccessPolicy.from_dict(parse_json(data, field=str(POD_ACCESS_FILE)))
+    return Endpoint(f"https://127.0.0.1:{INTERNAL_PORT}", internal_credentials(policy.key))

@@ -13,7 +13,7 @@ Each line is a JSON object with one key:
 - ``rewind``: the current run keeps only this many turns, because a start has taken another course after them.
 - ``end``: the transcripts and the archive are complete up to this line. A stopped study is not ``finished``.
 
-Format 1, which release 0.4.0 wrote, has no turns, and a single answer for each turn. ``current_run`` reads all formats.
+Format 1, which release 0.4.0 wrote, has no turns, and a single answer for each turn. ``turns`` reads all formats.
 """
 
 from __future__ import annotations

@@ -12,9 +12,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agentworld.studies.current_run import is_finished, list_current_turns
-from agentworld.studies.journal import JOURNAL, PlayedTurn, read_record
-from agentworld.studies.reasoning import read_reasoning
+from agentworld.studies.answer_text import list_thoughts
+from agentworld.studies.journal import JOURNAL, PlayedTurn, Record, read_record
 from agentworld.studies.responses import field_at, read_response
 from agentworld_client.mcp.notes import count_tokens
 from agentworld_client.mcp.transcript import find_transcripts
@@ -23,6 +22,8 @@ from agentworld_core.errors import InvalidField
 from agentworld_util.os_errors import reason_of
 
 Row = dict[str, Any]
+# A response may have the same thoughts in several of these fields, so only the first one with a text is used.
+_FIELDS = ("reasoning_content", "reasoning", "thinking", "reasoning_details", "thinking_blocks")
 
 
 class Turns(NamedTuple):
@@ -160,3 +161,63 @@ def _build_row(
         "output_tokens": output_tokens,
         "messages": note.get("messages"),
     }
+
+
+def read_reasoning(response: Any) -> str | None:
+    """Return the readable thoughts of a response. Encrypted ones and signatures are left out."""
+    message = field_at(response, "choices", 0, "message")
+    content = field_at(message, "content")
+    parts = content if isinstance(content, list) else []
+    thoughts = [part for part in parts if field_at(part, "type") in ("thinking", "reasoning")]
+    thoughts += [part for part in parts if field_at(part, "thought") is True]
+    for value in [*(field_at(message, name) for name in _FIELDS), thoughts]:
+        if text := "\n".join(_find_texts(value)).strip():
+            return text
+    return "\n".join(list_thoughts(read_response(response).answer or "")) or None
+
+
+def _find_texts(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, list):
+        for item in value:
+            yield from _find_texts(item)
+    elif isinstance(value, dict):
+        yield from _find_texts([value.get(name) for name in ("text", "thinking", "summary")])
+
+
+def list_current_turns(record: Record) -> list[PlayedTurn]:
+    """Return the turns of the latest run in the order of the rounds, without skipped turns and replaced answers.
+
+    An answer that has not been applied has no outcome. The journals of 0.4.0 have no turns, so their calls and outcomes
+    come from the transcripts.
+    """
+    noted = {(turn.note.get("round"), agent): turn for agent, turn in _read_old_transcripts(record)}
+    turns = [*record.turns]
+    for key, answer in record.unplayed.items():
+        if (turn := noted.get(key)) is None:
+            turns.append(PlayedTurn(answer))
+        else:
+            calls = [call | {"result": call["answer"]} for call in turn.entries[1:]]  # the first is the study's look
+            turns.append(PlayedTurn(answer, calls, turn.outcome, turn.note.get("error")))
+    return sorted(turns, key=lambda turn: turn.answer.round)
+
+
+def is_finished(record: Record) -> bool:
+    """Return whether the latest run has reached its end."""
+    if record.format > 1 or not record.has_ended:
+        return record.is_finished
+    # Release 0.4.0 did not record why it ended. If it stopped, an agent has looked without getting an answer.
+    turns = [turn for _, turn in _read_old_transcripts(record)]
+    return bool(turns) and not any(turn.entries and not turn.has_note for turn in turns)
+
+
+def _read_old_transcripts(record: Record) -> Iterator[tuple[str, RecordedTurn]]:
+    if record.format > 1:
+        return
+    directory = record.path.parent
+    places = [directory] if record.has_ended else [directory / ".work", directory]  # a killed study leaves the first
+    for path in (path for place in places for path in find_transcripts(place)):
+        if path.is_file() and path.stat().st_size:
+            agent, turns = split_turns(path)
+            yield from ((agent, turn) for turn in turns)

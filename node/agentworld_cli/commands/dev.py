@@ -14,6 +14,7 @@ import shlex
 import signal
 import time
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -22,12 +23,11 @@ import typer
 from agentworld_cli.app import app, command
 from agentworld_cli.dev.event_lines import print_message
 from agentworld_cli.dev.session import POLL_SECONDS, WatchedFile, open_session
-from agentworld_cli.dev.share_links import watch_share_links
 from agentworld_cli.dev.target import choose_target, dev_world_dir, dev_world_name
 from agentworld_cli.dev.time_keys import handle_time_keys
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.genesis_options import FuelLimit, Seed, genesis_fields
-from agentworld_cli.local.sharing import share_world
+from agentworld_cli.local.sharing import RENEW_LINKS, share_world
 from agentworld_cli.local.supervision import clear_world, log_to_file, migration_notices
 from agentworld_cli.local.world_choice import minimal_manifests
 from agentworld_cli.local_worlds import (
@@ -35,8 +35,11 @@ from agentworld_cli.local_worlds import (
     record_world,
     world_arguments,
     world_dir_for_gateway,
+    world_state_for_gateway,
 )
 from agentworld_cli.options import OutputOption, Settings, Share
+from agentworld_cli.output import console
+from agentworld_cli.world_view import print_links
 from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
@@ -289,3 +292,21 @@ async def _run_dev_world(
             f"to run it in the background: agentworld up --detach {world_arguments(world_dir)}"
         )
         print_message(output, {"world": name, "stopped": True}, message)
+
+
+async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, should_print: bool) -> None:
+    """Print the links after the first builds, and warn if a save adds secrets to a shared world, until cancelled."""
+    had_secrets = None
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        has_secrets = any(source.may_have_secrets for source in sources)
+        if has_secrets == had_secrets or not all(source.was_tried for source in sources):
+            continue
+        state = await world_state_for_gateway(gateway)
+        if state is None:
+            continue
+        if had_secrets is None and should_print:
+            print_links(replace(state, may_have_secrets=has_secrets or state.may_have_secrets))
+        elif state.shared and has_secrets and had_secrets is False:
+            console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow", markup=False)
+        had_secrets = has_secrets

@@ -29,7 +29,6 @@ from agentworld_cli.formats import Output, print_json, print_line
 from agentworld_cli.governance.draft_files import SAME_GENESIS_NOTE, write_draft
 from agentworld_cli.governance.signing_prompt import confirm, with_own_names
 from agentworld_cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access
-from agentworld_cli.kubectl.accounts import read_node_logs
 from agentworld_cli.kubectl.operator_liveness import missing_operator_warning
 from agentworld_cli.kubectl.runner import WORLDS, Kubectl
 from agentworld_cli.kubectl.sharing import share_world
@@ -582,3 +581,16 @@ def _split_log_line(line: str) -> tuple[str, str]:
 
 def _as_json(pod: str, text: str) -> str:
     return json.dumps({"pod": pod, "line": text})
+
+
+def read_node_logs(kubectl: Kubectl, selector: str) -> Iterator[str]:
+    """Yield the log lines of the selected pods, also from before their last restart. Warn of each unreadable log."""
+    for pod in kubectl.read("pods", selector)["items"]:
+        name, containers = pod["metadata"]["name"], pod.get("status", {}).get("containerStatuses", ())
+        has_restarted = any(row["name"] == "node" and row.get("restartCount") for row in containers)
+        for previous in ("true", "false") if has_restarted else ("false",):
+            options = ("--container=node", f"--previous={previous}", "--request-timeout=60s")
+            try:
+                yield from kubectl.run("logs", f"pod/{name}", *options).splitlines()
+            except AgentWorldError as error:
+                errors.print(f"warning: the accounts in a log of {name} are missing: {error}", markup=False)

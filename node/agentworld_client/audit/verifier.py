@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,6 @@ from typing import Any
 from agentworld_client.audit.archive import archive_engine_of, ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_before, page_size, prove_genesis
 from agentworld_client.audit.key_changes import KeyChange, key_changes_of
-from agentworld_client.audit.signatures_ahead import verifying_ahead
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import Tip, WorldSource
 from agentworld_core.codec import decode, encode
@@ -48,6 +48,7 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
+from agentworld_core.world.actions import verify_envelopes_natively
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_util.engine import engine_name
 from agentworld_util.fetch_ahead import fetch_ahead
@@ -55,6 +56,8 @@ from agentworld_util.files import atomic_writer
 from agentworld_util.os_errors import reason_of, remedy_of
 
 BUNDLE_LIMIT = 32 * 1024 * 1024
+_MIN_ACTIONS = 8
+"""Passing a smaller block to a thread takes longer than verifying it."""
 
 
 @dataclass(frozen=True)
@@ -428,3 +431,20 @@ def _store_errors(folder: Path) -> Iterator[None]:
     except OSError as error:
         message = f"cannot be used on this machine: {reason_of(error)}"
         raise InvalidField(message, field="store", value=folder, remedy=remedy_of(error)) from error
+
+
+@contextmanager
+def verifying_ahead(bundles: Sequence[BlockBundle], world_id: str) -> Iterator[Iterator[Verified | None]]:
+    """Yield an iterator that has, for each block, the actions that are known to be valid, or None.
+
+    The thread only accepts actions. The replay checks all others itself, and so reports their errors.
+    """
+    thread = ThreadPoolExecutor(1, thread_name_prefix="agentworld-signatures")
+    try:
+        futures: list[Future[list[str]] | None] = [
+            thread.submit(verify_envelopes_natively, actions, world_id, ()) if len(actions) >= _MIN_ACTIONS else None
+            for actions in (bundle.batch.actions for bundle in bundles)
+        ]
+        yield (None if future is None else frozenset(future.result()).__contains__ for future in futures)
+    finally:
+        thread.shutdown(cancel_futures=True)

@@ -12,7 +12,7 @@ from mcp import Client
 from typer.testing import CliRunner
 
 from agentworld.world import World
-from agentworld_cli import pod_access
+from agentworld_cli import owner_access as pod_access
 from agentworld_cli.app import app
 from agentworld_client.access.credentials import internal_credentials, set_endpoint_finder
 from agentworld_client.agent import connect

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from agentworld.studies import Study, StudyDiffers, StudyStopped, seats
-from agentworld.studies.current_run import list_current_turns
 from agentworld.studies.journal import read_record
+from agentworld.studies.turns import list_current_turns
 from agentworld.world import RuleFailed, World
 from agentworld_core.errors import InvalidField
 from tests.model_api import completion

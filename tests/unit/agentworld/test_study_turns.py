@@ -10,8 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld.studies import Study, StudyStopped, read_turns
-from agentworld.studies.reasoning import read_reasoning
-from agentworld.studies.turns import split_messages
+from agentworld.studies.turns import read_reasoning, split_messages
 from agentworld.world import RuleFailed
 from agentworld_cli.app import app
 from agentworld_cli.output import console
