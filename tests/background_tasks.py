@@ -52,7 +52,7 @@ NODE = {
     "event-index": "unit/node/ledger/test_row_index.py::test_an_old_directory_gets_its_index_in_the_background",
     "disk": _WORK + "test_a_growing_node_reports_when_it_will_be_full",
     "watch-ledger": (
-        "unit/node/test_node.py::TestShutdown::test_sequencer_with_a_failed_disk_releases_the_lease_immediately"
+        "unit/node/test_node.py::TestShutdown::test_leader_with_a_failed_disk_releases_the_lease_immediately"
     ),
     "watch-files": "unit/node/test_node.py::TestShutdown::test_node_stops_when_its_supervisor_has_exited",
     # Peers

@@ -1,4 +1,4 @@
-"""An in-memory sequencer lease for nodes that share one process and one event loop."""
+"""An in-memory leader lease for nodes that share one process and one event loop."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ def _link_problems(status: NodeStatus) -> list[tuple[str, str]]:
 
 
 def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
-    """Return (label, reason) rows that explain why the sequencer has left work out of its blocks.
+    """Return (label, reason) rows that explain why the leader has left work out of its blocks.
 
     It postpones the beat (the modules' periodic timer event), or sets an action aside, if the execution crashes or
     times out. The beat's row is omitted if ``world`` is given, because the world's problems already include it.

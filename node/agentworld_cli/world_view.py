@@ -130,7 +130,7 @@ def _without_problems(state: WorldState) -> WorldState:
 
 
 def headline(state: WorldState) -> str:
-    """Summarize a world in one line: height, sequencer, validators, epoch and state root."""
+    """Summarize a world in one line: height, leader, validators, epoch and state root."""
     parts = [
         f"height {state.height}",
         f"party of {state.world_id}" if state.party else f"leader {state.writer or '-'} (term {state.term})",

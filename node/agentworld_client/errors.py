@@ -281,7 +281,7 @@ def refusal(
         error.remedy = "use https:// instead of http://, and for a private CA, set AGENTWORLD_CA_FILE"
     # A node that is loading its data has not processed the request. Callers must treat it like a node that is not
     # listening yet: otherwise a command would exit with "refused", and the operator would abandon a transfer of the
-    # sequencer.
+    # leader.
     if status == 503 and Startup.from_error(error) is not None:
         return GatewayUnreachable(error.message, reason=error.reason)
     return error

@@ -445,7 +445,7 @@ NODES_DIVERGED = "NodesDiverged"
 ROTATION = "Rotation"
 
 #: A leadership transfer was requested and is pending.
-WRITER_TRANSFER = "WriterTransfer"
+LEADER_TRANSFER = "WriterTransfer"
 
 #: Neither a validator nor governance signs with this key.
 #: Action: List the key in `spec.governance.keys` of the World, or create the Validator that it refers to.
@@ -459,11 +459,11 @@ NOT_YET_EFFECTIVE = "NotYetEffective"
 #: The leader Lease was edited manually, and its holder is not a validator. A validator acquires the Lease after it
 #: expires.
 #: Action: Find out who edited the Lease.
-UNKNOWN_WRITER = "UnknownWriter"
+UNKNOWN_LEADER = "UnknownWriter"
 
 #: Enough validators can vote, but no validator holds the leader Lease.
 #: Action: Check that the validators can reach the API server.
-NO_WRITER = "NoWriter"
+NO_LEADER = "NoWriter"
 
 #: The term in the leader Lease was lowered manually. The nodes ignore the lower term.
 #: Action: Find out who edited the Lease.
@@ -655,11 +655,11 @@ RESTORE_WARNING = "RestoreWarning"
 
 #: A different validator is now the leader, which orders the actions.
 #: Event: Normal.
-WRITER_CHANGED = "WriterChanged"
+LEADER_CHANGED = "WriterChanged"
 
 #: A requested leadership transfer has finished.
 #: Event: Normal.
-WRITER_TRANSFERRED = "WriterTransferred"
+LEADER_TRANSFERRED = "WriterTransferred"
 
 #: A requested leadership transfer was rejected, so the leader has not changed.
 #: Action: Fix the cause in the message, and request the transfer again.

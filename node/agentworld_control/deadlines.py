@@ -40,7 +40,7 @@ _WAIT_REASONS = {
         reasons.DIRECTORY_PENDING,
         reasons.ROTATION,
         reasons.ROLLING,
-        reasons.WRITER_TRANSFER,
+        reasons.LEADER_TRANSFER,
         reasons.UPGRADE_PENDING,
     ),
     (reasons.DIRECTORY_CONVERGED, FALSE): (reasons.NODES_PENDING,),
@@ -130,7 +130,7 @@ def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> lis
     is_admitted = all(finding.reason != reasons.NOT_ADMITTED for finding in findings)
     if observed.unsigned or not is_admitted:
         # Changes of members and keys are blocked by a document that users have yet to sign, which may take days.
-        unrelated = [reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED]
+        unrelated = [reasons.ROLLING, reasons.LEADER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED]
         if observed.topology.party and is_admitted:
             # The other parties co-sign these automatically, so another party's draft must not suspend their deadline.
             unrelated += [reasons.ROTATION, reasons.REPLACED_FIRST, reasons.REVOCATION_STALLED]

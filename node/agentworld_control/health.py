@@ -113,7 +113,7 @@ _DEGRADED_ORDER = (
     reasons.DIRECTORY_REFUSED,
     reasons.DRAFT_OUTDATED,
     reasons.SIGNATURES_MISSING,
-    reasons.UNKNOWN_WRITER,
+    reasons.UNKNOWN_LEADER,
     reasons.LEASE_EDITED,
     reasons.KEY_REFUSED,
     reasons.EQUIVOCATION,

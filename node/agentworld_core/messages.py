@@ -66,7 +66,7 @@ MAX_SEED_CHARACTERS = 256
 class Round(NamedTuple):
     """A consensus round: one attempt to decide a height.
 
-    ``term`` is the term of the sequencer lease, which determines the proposer. ``attempt`` counts the rounds within
+    ``term`` is the term of the leader lease, which determines the proposer. ``attempt`` counts the rounds within
     that term.
     """
 
@@ -179,7 +179,7 @@ class Parameters:
     max_batch_bytes: U64  #: maximum size of a block's encoded actions
     journal_events_per_segment: U64  #: number of events in a full journal segment
     snapshot_interval: U64  #: number of blocks between snapshots
-    leaseless: bool  #: if true, the members propose round-robin and there is no sequencer lease
+    leaseless: bool  #: if true, the members propose round-robin and there is no leader lease
     #: [protocol version](protocol-versions.md), which defines the result of every action
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats

@@ -1,4 +1,4 @@
-"""Decide whether a node is in sync, may serve clients, can vote, and can become the sequencer."""
+"""Decide whether a node is in sync, may serve clients, can vote, and can become the leader."""
 
 from __future__ import annotations
 
@@ -128,8 +128,8 @@ class NodeHealth:
         other_ids = [member.node_id for member in self.sync.presence.members(exclude=own_id) if member.in_step]
         return [own_id, *other_ids] if can_vote else other_ids
 
-    def sequencer_blocker(self) -> str | None:
-        """Return the reason why this node cannot become the sequencer now, or None if it can."""
+    def leader_blocker(self) -> str | None:
+        """Return the reason why this node cannot become the leader now, or None if it can."""
         if "sequencer" not in self.config.roles:
             return "it does not have the sequencer role"
         if self.keyring.signer_at(self.ledger.chain.next_height) is None:

@@ -44,7 +44,7 @@ def _has_content(path: Path, data: bytes) -> bool:
 def check_link_support(folder: Path) -> None:
     """Raise InvalidField if the file system of ``folder`` does not support both hard and symbolic links.
 
-    The sequencer's lease and the creation of key files depend on them.
+    The leader's lease and the creation of key files depend on them.
     """
     probe = folder / f".links.{secrets.token_hex(4)}"
     links = [probe.with_suffix(".hard"), probe.with_suffix(".symbolic")]

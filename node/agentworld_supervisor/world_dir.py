@@ -9,7 +9,7 @@
     world.yaml, origin/           for a forked or shared world: its manifests for the user to edit, and the state
                                   and modules from which the genesis is built
     genesis.cbor                  the genesis, which is written once and never changed
-    lease.json.<version>          the sequencer's lease, with a few earlier versions
+    lease.json.<version>          the leader's lease, with a few earlier versions
     reconcile.json.<version>      the lease of the node that compares the revocations of all nodes
     peers.json                    all nodes and their addresses
     gateway.json                  the port for clients

@@ -1,6 +1,6 @@
 """A Kubernetes Lease that this operator competes for.
 
-The algorithm is that of a world's sequencer. It measures expiry on the local clock only, and so does not depend on
+The algorithm is that of a world's leader. It measures expiry on the local clock only, and so does not depend on
 synchronized clocks.
 """
 

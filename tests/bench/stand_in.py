@@ -46,7 +46,7 @@ from tests.bench.stand_in_nodes import LEADER, WORLD, TownNodes, build_state
 
 BLOCKS_PER_SECOND = 2.0
 LEASES = {
-    objects.sequencer_lease(WORLD): LeaseTimings(),
+    objects.leader_lease(WORLD): LeaseTimings(),
     objects.reconcile_lease(WORLD): LeaseTimings(**TASK_LEASE_TIMINGS),
 }
 RENEWALS_PER_SECOND = sum(1000 / timings.renew_interval_ms for timings in LEASES.values())

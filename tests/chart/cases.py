@@ -109,7 +109,7 @@ def stored(spec: dict[str, Any], **status: Any) -> dict[str, Any]:
     return resource("World", "aurora", spec, status)
 
 
-SEQUENCER = {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"}
+LEADER = {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"}
 HAS_KEY = {"keys": [{"keyId": KEY_A, "generation": 1, "state": "Active"}]}
 REVOKED = [{"keyId": KEY_A, "reason": "lost"}, {"keyId": KEY_B}]
 MISTYPED = {"unknownKeyIds": [KEY_B]}
@@ -128,7 +128,7 @@ WORLDS_ACCEPTED = [
     Case("no validators of its own", world("validators.replicas", 0)),
     Case("longest name", world(name="a" * 52)),
     Case("world id begins with a digit", world("worldId", "2026-sim")),
-    Case("all kinds of durations", world("sequencer", {**SEQUENCER, "retryPeriod": "1.5s", "leaseDuration": "1m30s"})),
+    Case("all kinds of durations", world("sequencer", {**LEADER, "retryPeriod": "1.5s", "leaseDuration": "1m30s"})),
     Case("milliseconds", world("consensus.blockInterval", "500ms")),
     Case("lease at the edge", world("sequencer", {"leaseDuration": "10.001s", "renewDeadline": "10s"})),
     Case("deadline at the edge", world("sequencer", {"renewDeadline": "2401ms", "retryPeriod": "2s"})),
@@ -203,7 +203,7 @@ WORLDS_REFUSED = [
     Case("duration too long", world("replay.interval", "25h"), Rule("duration('24h')", at="spec.replay.interval")),
     Case("one actor fills the mempool", world("mempool", {"maxActions": 10, "maxPerActor": 11}),
          Rule("self.maxPerActor")),
-    Case("lease as long as the deadline", world("sequencer", {**SEQUENCER, "renewDeadline": "15s"}),
+    Case("lease as long as the deadline", world("sequencer", {**LEADER, "renewDeadline": "15s"}),
          Rule("duration(self.leaseDuration)")),
     Case("lease shorter than the default deadline", world("sequencer", {"leaseDuration": "9s"}),
          Rule("duration(self.leaseDuration)")),

@@ -389,15 +389,15 @@ class RunningWorld:
         """Return the /v1/status of every validator, by pod name."""
         return {pod: self.node(pod) for pod in self.validators()}
 
-    def writer(self) -> tuple[str, int]:
-        """Return the holder and term of the sequencer Lease. During a handover, wait until it has a holder."""
+    def leader(self) -> tuple[str, int]:
+        """Return the holder and term of the leader Lease. During a handover, wait until it has a holder."""
         specs: list[Body] = []
 
         def has_holder() -> bool:
             specs.append(self.namespace.get("lease", f"{self.name}-sequencer").get("spec") or {})
             return bool(specs[-1].get("holderIdentity"))
 
-        self.wait("a writer", has_holder)
+        self.wait("a leader", has_holder)
         return specs[-1]["holderIdentity"], int(specs[-1].get("leaseTransitions") or 0) + 1
 
     def wait_reasons(self, *reasons: str) -> None:
@@ -444,7 +444,7 @@ class RunningWorld:
         return self.namespace.service_url(f"{self.name}-gateway")
 
     def transfer(self, target: str) -> None:
-        """Request a sequencer transfer to ``target`` by annotating the World."""
+        """Request a leader transfer to ``target`` by annotating the World."""
         self.namespace.kubectl("annotate", "aw", self.name, f"agentworld.dev/transfer-to={target}")
 
     @contextmanager

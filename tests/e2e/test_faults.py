@@ -31,7 +31,7 @@ pytestmark = pytest.mark.long
 API_SERVER_SECONDS = float(os.environ.get("E2E_API_SERVER_SECONDS", "60"))
 LEASE_SECONDS = 8
 """Long enough for the holder to renew in time on a busy machine."""
-SEQUENCER = {"leaseDuration": f"{LEASE_SECONDS}s", "renewDeadline": "6s", "retryPeriod": "1s"}
+LEADER = {"leaseDuration": f"{LEASE_SECONDS}s", "renewDeadline": "6s", "retryPeriod": "1s"}
 NODE1, NODE2 = ({"kubernetes.io/hostname": name} for name in ("node1", "node2"))
 TAINT = "agentworld-test/edge"
 DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS}s")
@@ -51,7 +51,7 @@ def storm(cluster: Cluster) -> Iterator[RunningWorld]:
     namespace = Namespace(cluster, "storm")
     namespace.create()
     validators = {"replicas": 3, "template": {"nodeSelector": NODE1}}
-    namespace.apply(EDGE, world("storm", validators=validators, sequencer=SEQUENCER))
+    namespace.apply(EDGE, world("storm", validators=validators, sequencer=LEADER))
     running = RunningWorld(namespace, "storm")
     running.wait_ready()
     running.wait("four of four", lambda: running.status["validators"]["summary"] == "4/4")
@@ -79,9 +79,9 @@ def wait_for_commit(storm: RunningWorld, traffic: Traffic) -> float:
     return storm.wait("actions go on", lambda: len(traffic.committed) > seen)
 
 
-def writer_is(storm: RunningWorld, *names: str, after: int = 0) -> bool:
-    """Return whether one of ``names`` holds the sequencer Lease in a term greater than ``after``."""
-    holder, term = storm.writer()
+def leader_is(storm: RunningWorld, *names: str, after: int = 0) -> bool:
+    """Return whether one of ``names`` holds the leader Lease in a term greater than ``after``."""
+    holder, term = storm.leader()
     return holder in names and term > after
 
 
@@ -95,7 +95,7 @@ def transfer_lease(storm: RunningWorld, target: str) -> None:
     def writes() -> bool:
         if "transfer-to" in world_annotations(storm):
             return False
-        if writer_is(storm, target) and re.search(rf"to {target} |{target} is ", events(storm, "WriterTransferred")):
+        if leader_is(storm, target) and re.search(rf"to {target} |{target} is ", events(storm, "WriterTransferred")):
             return True
         storm.transfer(target)
         return False
@@ -117,42 +117,42 @@ def world_annotations(storm: RunningWorld) -> str:
     return str(storm.namespace.get("aw", storm.name)["metadata"].get("annotations"))
 
 
-def test_killed_or_frozen_sequencer_causes_no_lost_actions_or_stale_blocks(
+def test_killed_or_frozen_leader_causes_no_lost_actions_or_stale_blocks(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with checked_traffic(storm) as traffic:
-        victim = storm.writer()[0]
+        victim = storm.leader()[0]
         storm.kill(victim)
         killed = wait_for_commit(storm, traffic)
         # Inject one fault at a time: with two of four validators down there is no quorum.
         storm.wait("it is back", lambda: in_sync(storm.node(victim)))
-        holder, term = storm.writer()
+        holder, term = storm.leader()
         with storm.frozen(holder):
             rest = others(storm, holder)
-            storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
+            storm.wait("another one writes", lambda: leader_is(storm, *rest, after=term))
             frozen = wait_for_commit(storm, traffic)
         storm.wait("it is back", lambda: in_sync(storm.node(holder)))
-        assert storm.writer()[1] > term
+        assert storm.leader()[1] > term
     with capsys.disabled():
         print(f" goes on {killed:.1f} s after a kill, {frozen:.1f} s after a frozen writer's lease ", end="")
 
 
-def test_sequencer_is_transferred_by_annotation_and_by_draining_its_node(
+def test_leader_is_transferred_by_annotation_and_by_draining_its_node(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = storm.namespace.cluster
     with checked_traffic(storm) as traffic:
-        if storm.writer()[0] == "edge":  # an earlier test's fault may have made it the sequencer
+        if storm.leader()[0] == "edge":  # an earlier test's fault may have made it the leader
             transfer_lease(storm, others(storm, "edge")[0])
         transfer_lease(storm, "edge")
         storm.transfer("nobody")
         refusal = re.compile(r"no Validator .*nobody")
         storm.wait("a refusal", lambda: bool(refusal.search(events(storm, "TransferRefused"))))
         storm.wait("the annotation goes", lambda: "transfer-to" not in world_annotations(storm))
-        term = storm.writer()[1]
+        term = storm.leader()[1]
         rest = others(storm, "edge")
         cluster.kubectl("drain", "node2", "--pod-selector=agentworld.dev/world=storm", *DRAIN)
-        storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
+        storm.wait("another one writes", lambda: leader_is(storm, *rest, after=term))
         wait_for_commit(storm, traffic)
         cluster.kubectl("uncordon", "node2")
         storm.wait("it is back", lambda: in_sync(storm.node("edge")))
@@ -162,14 +162,14 @@ def test_sequencer_is_transferred_by_annotation_and_by_draining_its_node(
         print(f" {transferred:.1f} s without a block for the annotation, {drained:.1f} s for the drain ", end="")
 
 
-def test_world_survives_a_power_loss_of_the_sequencers_node(storm: RunningWorld) -> None:
+def test_world_survives_a_power_loss_of_the_leaders_node(storm: RunningWorld) -> None:
     cluster = storm.namespace.cluster
     with checked_traffic(storm) as traffic:
         transfer_lease(storm, "edge")
-        _, term = storm.writer()
+        _, term = storm.leader()
         cluster.tool("fault", "kill", "node2")
         rest = others(storm, "edge")
-        storm.wait("another one writes", lambda: writer_is(storm, *rest, after=term))
+        storm.wait("another one writes", lambda: leader_is(storm, *rest, after=term))
         wait_for_commit(storm, traffic)
         storm.wait(
             "it says who is away",
@@ -239,20 +239,20 @@ def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm: Runnin
     with checked_traffic(storm) as traffic:
         edit(renewTime="2099-01-01T00:00:00.000000Z", acquireTime="2099-01-01T00:00:00.000000Z")
         wait_for_commit(storm, traffic)
-        term = storm.writer()[1]
+        term = storm.leader()[1]
         edit(leaseTransitions=0)
-        storm.wait("a higher term", lambda: storm.writer()[1] > term)
+        storm.wait("a higher term", lambda: storm.leader()[1] > term)
         wait_for_commit(storm, traffic)
-        term = storm.writer()[1]
+        term = storm.leader()[1]
         # Long enough for the operator to see the unknown holder. No validator waits longer than this for a lease.
         edit(holderIdentity="somebody", leaseDurationSeconds=4 * LEASE_SECONDS)
-        storm.wait("a validator writes", lambda: writer_is(storm, *storm.validators(), after=term))
+        storm.wait("a validator writes", lambda: leader_is(storm, *storm.validators(), after=term))
         wait_for_commit(storm, traffic)
         storm.wait("it says so", lambda: "somebody" in events(storm, "UnknownWriter"))
-        term = storm.writer()[1]
+        term = storm.leader()[1]
         storm.namespace.kubectl("delete", "lease", lease)
         storm.wait("an event", lambda: bool(events(storm, "LeaseMadeAgain")))
-        storm.wait("a higher term", lambda: writer_is(storm, *storm.validators(), after=term))
+        storm.wait("a higher term", lambda: leader_is(storm, *storm.validators(), after=term))
         wait_for_commit(storm, traffic)
     storm.wait("no complaint is left", lambda: not storm.namespace.is_true("aw", "storm", "Degraded"))
 
@@ -260,7 +260,7 @@ def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm: Runnin
 def test_validators_rotate_the_proposer_during_an_api_server_outage(
     storm: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster, url = storm.namespace.cluster, storm.urls()[storm.writer()[0]]
+    cluster, url = storm.namespace.cluster, storm.urls()[storm.leader()[0]]
     began = time.monotonic()
 
     def wait_elapsed(seconds: float) -> None:
@@ -280,7 +280,7 @@ def test_validators_rotate_the_proposer_during_an_api_server_outage(
         finally:
             cluster.tool("up", "--nodes", "2")
         back = wait_for_commit(storm, traffic)
-        transfer_lease(storm, others(storm, storm.writer()[0])[0])
+        transfer_lease(storm, others(storm, storm.leader()[0])[0])
     storm.wait("it says that it moves", lambda: storm.namespace.is_true("aw", "storm", "Moving"))
     verify_status(storm, storm.gateway_url())
     with capsys.disabled():

@@ -220,15 +220,15 @@ def wait_for_metrics(aurora: RunningWorld, url: str) -> dict[str, float]:
 
 @pytest.mark.long
 def test_restarted_validator_learns_of_a_missed_revocation_before_its_first_vote(aurora: RunningWorld) -> None:
-    writer, _ = aurora.writer()
-    absent, robbed = [pod for pod in aurora.validators() if pod != writer][:2]
+    leader, _ = aurora.leader()
+    absent, robbed = [pod for pod in aurora.validators() if pod != leader][:2]
     before, urls, victim = aurora.pod_identities()[absent], aurora.urls(), active_key_id(aurora, robbed)
-    known = wait_for_metrics(aurora, urls[writer])["agentworld_revoked_keys"]
+    known = wait_for_metrics(aurora, urls[leader])["agentworld_revoked_keys"]
     aurora.namespace.kubectl("delete", "pod", absent, "--wait=false")
     aurora.wait("it is away", lambda: not metrics(urls[absent]))
 
     async def steal() -> None:
-        async with GatewayClient(urls[writer], patience=TIMEOUT_SECONDS) as node:
+        async with GatewayClient(urls[leader], patience=TIMEOUT_SECONDS) as node:
             await revoke(node, victim, governance_key(aurora))
 
     asyncio.run(steal())

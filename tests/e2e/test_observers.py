@@ -49,7 +49,7 @@ def test_outside_observer_sees_the_head_and_a_validator_recovers_from_volume_los
     asyncio.run(act(url, 20))
     aurora.wait("the head is seen from outside", lambda: shows_head(aurora, url))
 
-    victim = next(pod for pod in aurora.validators() if pod != aurora.writer()[0])
+    victim = next(pod for pod in aurora.validators() if pod != aurora.leader()[0])
     before = aurora.pod_identities()[victim]
     for kind in ("pvc", "pod"):
         namespace.kubectl("delete", kind, victim, "--wait=false")

@@ -65,7 +65,7 @@ def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: 
 
     def shown() -> bool:
         row = namespace.kubectl("get", "aw", "aurora", "--no-headers").split()
-        return row[1] == "True" and {"4/4", aurora.writer()[0]} <= set(row)
+        return row[1] == "True" and {"4/4", aurora.leader()[0]} <= set(row)
 
     aurora.wait("the row shows a ready world and its writer", shown)
     described = namespace.kubectl("describe", "aw", "aurora")
@@ -82,38 +82,38 @@ def test_a_node_does_not_compile_the_standard_library_at_each_start(aurora: Runn
     assert aurora.namespace.kubectl("exec", "aurora-0", "--", "python", "-c", program).strip() == "True"
 
 
-def test_commits_resume_in_a_higher_term_after_the_sequencer_is_killed(
+def test_commits_resume_in_a_higher_term_after_the_leader_is_killed(
     aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    url, (writer, term) = aurora.gateway_url(), aurora.writer()
+    url, (leader, term) = aurora.gateway_url(), aurora.leader()
     asyncio.run(act(url))
-    aurora.kill(writer)
+    aurora.kill(leader)
     began = time.monotonic()
     asyncio.run(act(url))
     took = time.monotonic() - began
     with capsys.disabled():
         print(f" next block {took:.1f} s after SIGKILL of the writer, lease duration {LEASE_SECONDS} s ")
     # The validators may have committed that block by rotating the proposer, before any of them took the lease.
-    aurora.wait("a higher term", lambda: aurora.writer()[1] > term)
+    aurora.wait("a higher term", lambda: aurora.leader()[1] > term)
     aurora.wait_ready()
     asyncio.run(act(url))
     asyncio.run(verify(url))
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("which", ["a follower", "the writer"])
+@pytest.mark.parametrize("which", ["a follower", "the leader"])
 def test_deleted_validator_pod_is_recreated_and_no_action_is_lost(
     aurora: RunningWorld, which: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = aurora.gateway_url()
     with Traffic(url) as traffic:
         before = aurora.pod_identities()
-        writer, term = aurora.writer()
-        victim = writer if which == "the writer" else next(pod for pod in aurora.validators() if pod != writer)
+        leader, term = aurora.leader()
+        victim = leader if which == "the leader" else next(pod for pod in aurora.validators() if pod != leader)
         aurora.namespace.kubectl("delete", "pod", victim, "--wait=false")
-        if victim == writer:
+        if victim == leader:
             # Compare terms, not holders: on a busy machine, the same validator's new pod may take the lease again.
-            took = aurora.wait("the next writer", lambda: aurora.writer()[1] > term)
+            took = aurora.wait("the next leader", lambda: aurora.leader()[1] > term)
             with capsys.disabled():
                 print(f" next writer {took:.1f} s after its pod was deleted, lease duration {LEASE_SECONDS} s ")
         aurora.wait(

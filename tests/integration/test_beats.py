@@ -1,4 +1,4 @@
-"""Beats in a world of real processes without actions, including while the sequencer is down."""
+"""Beats in a world of real processes without actions, including while the leader is down."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def beats(client: GatewayClient) -> int:
     return int(state[0])
 
 
-async def test_beats_continue_when_the_sequencer_is_frozen_or_killed(tmp_path: Path) -> None:
+async def test_beats_continue_when_the_leader_is_frozen_or_killed(tmp_path: Path) -> None:
     manifest = world(4, genesis={"modules": [CLOCK], "beat": "500ms"}, gateway={"replicas": 1})
     async with LocalWorld(tmp_path, manifest) as local:
         (tmp_path / "manifests" / "clock").symlink_to(EXAMPLE)
@@ -51,10 +51,10 @@ async def test_beats_continue_when_the_sequencer_is_frozen_or_killed(tmp_path: P
 
             await passes(5, "of a world in which nobody acts")
             writing = await local.when(lambda state: bool(state.writer), "somebody writes")
-            writer = local.note_processes()[writing.writer]
-            os.kill(writer, signal.SIGSTOP)
+            leader = local.note_processes()[writing.writer]
+            os.kill(leader, signal.SIGSTOP)
             await passes(5, "without the writer, which stands still")
-            os.kill(writer, signal.SIGCONT)
+            os.kill(leader, signal.SIGCONT)
             await passes(5, "after it goes on")
             following = await local.when(lambda state: bool(state.writer), "somebody writes")
             os.kill(local.note_processes()[following.writer], signal.SIGKILL)

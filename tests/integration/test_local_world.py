@@ -148,7 +148,7 @@ async def test_suspending_one_of_four_validators_keeps_the_quorum_and_two_lose_i
                 return bool(re.search(r"^aurora-1 .*leader", done.stdout))
 
             await until(transferred, "the lease is handed over, however slow the target is")
-            await local.when(lambda state: state.writer == "aurora-1", "it is shown as the writer")
+            await local.when(lambda state: state.writer == "aurora-1", "it is shown as the leader")
 
             await local.apply(suspended(3, True))
             await local.when(lambda state: state.voting == 3, "one stands still")

@@ -41,8 +41,8 @@ from tests.simulation.command import PlantedBug
 from tests.simulation.node import SimNode
 from tests.simulation.oracles import Oracles
 from tests.simulation.presets import (
+    changing_leader,
     changing_membership,
-    changing_sequencer,
     five_with_a_twin,
     flapping_lease_service,
     four_and_a_liar,
@@ -57,7 +57,7 @@ from tests.simulation.presets import (
     one_heavy_validator,
     taking_turns_with_a_liar,
     unreliable_lease,
-    unresponsive_sequencer,
+    unresponsive_leader,
 )
 from tests.simulation.world import Adjust, as_drawn
 
@@ -434,10 +434,10 @@ BUGS = (
     Bug("counts a vote twice", ("CERTIFICATE",), patch=count_duplicate_votes, where=four_in_a_storm),
     Bug("counts heads and not weights", ("CERTIFICATE", "LIVE"), patch=ignore_weights, where=one_heavy_validator),
     Bug("keeps every round it hears of", ("BOUNDED",), patch=keep_every_round, where=four_and_a_liar("flood")),
-    Bug("votes against its lock", ("LOCK", "AGREEMENT"), patch=ignore_the_lock, where=changing_sequencer),
+    Bug("votes against its lock", ("LOCK", "AGREEMENT"), patch=ignore_the_lock, where=changing_leader),
     Bug("proposes anew instead of the valid block", ("LIVE",), patch=ignore_the_valid_block, where=four_in_a_disaster),
     Bug("lets lower terms pass", ("MONOTONIC",), patch=no_fencing, where=four_in_a_disaster),
-    Bug("leaves all attempts to the holder", ("LIVE",), patch=never_rotate, where=unresponsive_sequencer),
+    Bug("leaves all attempts to the holder", ("LIVE",), patch=never_rotate, where=unresponsive_leader),
     Bug("follows nobody", ("LIVE",), patch=never_catch_up, where=unreliable_lease),
     Bug("follows without end", ("LIVE",), patch=catch_up_without_limit, where=four_and_a_whisperer),
     Bug("never says anything again", ("LIVE",), patch=never_rebroadcast, where=four_in_a_storm),

@@ -44,7 +44,7 @@ from agentworld_core.consensus.events import (
     WorkPending,
 )
 from agentworld_core.consensus.recovery import RecoveryState
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS
 from agentworld_core.consensus.vote_reports import VoteReport, verify_report
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.validate import check_committed
@@ -355,7 +355,7 @@ class SimNode:
         key = self.signer_at(effect.height)
         if effect.height != self.chain.height + 1 or key is None:
             return
-        if effect.round.attempt < SEQUENCER_ATTEMPTS and self.successor is not None:
+        if effect.round.attempt < LEADER_ATTEMPTS and self.successor is not None:
             return  # it is about to hand the lease over
         actions = tuple(self.pool.values())[:MAX_BLOCK_ACTIONS]
         directory = self.wanted_directory if self.may_change_directory() else None

@@ -87,7 +87,7 @@ def four_and_a_liar(*lies: str) -> Adjust:
     return adjust
 
 
-def unresponsive_sequencer(scenario: Scenario) -> Scenario:
+def unresponsive_leader(scenario: Scenario) -> Scenario:
     """Use four validators, one of which proposes nothing and never releases the lease."""
     lying = four_and_a_liar("keeps-the-lease")(scenario)
     return lying.with_(leaseless=False, faults={"lease-lost": 1.0, "crash": 1.0})
@@ -138,7 +138,7 @@ def flapping_lease_service(scenario: Scenario) -> Scenario:
     return stormy.with_(faults={"lease-away": 1.0}, conditions=CALM, every_ms=(500, 1500), leaseless=False)
 
 
-def changing_sequencer(scenario: Scenario) -> Scenario:
+def changing_leader(scenario: Scenario) -> Scenario:
     """Use four honest validators that keep losing the lease, so that some lock on a block and others do not."""
     stormy = four_in_a_storm(scenario)
     return stormy.with_(faults={"lease-lost": 1.0}, every_ms=(50, 300), leaseless=False)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.hash_seeds import outputs_by_hash_seed
 from tests.simulation.presets import (
-    changing_sequencer,
+    changing_leader,
     four_and_a_revoked_twin,
     four_in_a_disaster,
     losing_disks,
@@ -95,7 +95,7 @@ def let_validators_change(scenario: Scenario) -> Scenario:
 
 KINDS = (
     as_drawn,
-    changing_sequencer,
+    changing_leader,
     four_and_a_revoked_twin,
     let_validators_change,
     taking_turns_with_a_liar,

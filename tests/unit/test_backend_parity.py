@@ -15,7 +15,7 @@ from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, resou
 
 SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}
 DEAD = AlertsState(accepted=2, dead=2)
-STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer lease", stalled=True)
+STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the leader lease", stalled=True)
 
 # Each scenario has the changes to apply, the condition that reports them, and the expected reason.
 SITUATIONS: dict[str, tuple[dict[str, Any], str, str]] = {

@@ -203,7 +203,7 @@ def test_no_file_has_a_marker_for_unfinished_work() -> None:
 
 
 def test_shell_pipelines_read_all_of_their_input() -> None:
-    """A reader that exits early sometimes kills its writer with SIGPIPE, which fails a script that sets pipefail."""
+    """A reader that exits early sometimes kills its leader with SIGPIPE, which fails a script that sets pipefail."""
     early_exit = re.compile(r"(?<!\|)\| *(head\b|grep( -\w+)* -\w*[qm]\b)")
     scripts = [path for path in tracked_files() if path.suffix in {"", ".sh"} and b"pipefail" in path.read_bytes()]
     assert scripts

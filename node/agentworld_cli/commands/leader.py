@@ -1,6 +1,6 @@
-"""The ``agentworld leader transfer`` command, which moves the sequencer's lease to another validator.
+"""The ``agentworld leader transfer`` command, which moves the leader's lease to another validator.
 
-The sequencer is the leader that orders actions. The HTTP API calls it the writer.
+The HTTP API calls the leader the writer.
 """
 
 from __future__ import annotations

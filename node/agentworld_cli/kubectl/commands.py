@@ -317,15 +317,15 @@ def leader(
             message = str(new_events[-1]["message"])
             if new_events[-1]["reason"] == reasons.TRANSFER_REFUSED:
                 raise StateMismatch(message)
-    sequencer = (resource.get("status") or {}).get("sequencer") or {}
-    holder, term = sequencer.get("holder") or None, sequencer.get("term") or 0
+    leader = (resource.get("status") or {}).get("sequencer") or {}
+    holder, term = leader.get("holder") or None, leader.get("term") or 0
     if not message:
         message = f"{holder} is the leader (term {term})" if holder else f"{name} currently has no leader"
     return Answer({"world": name, "holder_id": holder, "term": term, "message": message}, lambda: print_line(message))
 
 
 def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
-    """Wait until the operator has handled a request to move the sequencer role, and return the World.
+    """Wait until the operator has handled a request to move the leader role, and return the World.
 
     The request is an annotation on the World, which the operator then removes. Raises TimedOut if it is still there
     after ``TRANSFER_TIMEOUT_SECONDS``.
@@ -337,7 +337,7 @@ def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
             return resource
         if time.monotonic() >= deadline:
             pending_reasons = [
-                row["message"] for row in conditions_of(resource) if row["reason"] == reasons.WRITER_TRANSFER
+                row["message"] for row in conditions_of(resource) if row["reason"] == reasons.LEADER_TRANSFER
             ]
             reason = pending_reasons[0] if pending_reasons else "the operator has not processed the request"
             hint = f"`{kubectl.format_command(f'describe aw {name}')}` shows the outcome"
@@ -350,7 +350,7 @@ def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
 def _transfer_events(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
     """Return the Kubernetes events about completed or rejected leader transfers of a World, oldest first."""
     events = kubectl.read("events", f"--field-selector=involvedObject.kind=World,involvedObject.name={name}")["items"]
-    transfers = [item for item in events if item["reason"] in (reasons.WRITER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
+    transfers = [item for item in events if item["reason"] in (reasons.LEADER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
     return sorted(transfers, key=lambda item: str(item.get("lastTimestamp") or ""))
 
 

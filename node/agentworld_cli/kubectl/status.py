@@ -42,7 +42,7 @@ def build_world_state(
     Unknown and the voting validators are counted from the pods, which are always current.
     """
     status = world.get("status") or {}
-    head, sequencer, counts = (status.get(part) or {} for part in ("head", "sequencer", "validators"))
+    head, leader, counts = (status.get(part) or {} for part in ("head", "sequencer", "validators"))
     unhealthy = [row for row in conditions_of(world) if not is_expected(row) and row["message"]]
     problems = dict.fromkeys(
         f"{row['reason']}: {row['message']}" for row in unhealthy if row["type"] == reasons.DEGRADED
@@ -73,8 +73,8 @@ def build_world_state(
         height=head.get("height") or 0,
         block_hash=head.get("blockHash", ""),
         state_root=head.get("stateRoot", ""),
-        writer="" if operator_warning and sequencer.get("holder") not in voting else sequencer.get("holder", ""),
-        term=sequencer.get("term") or 0,
+        writer="" if operator_warning and leader.get("holder") not in voting else leader.get("holder", ""),
+        term=leader.get("term") or 0,
         epoch=(status.get("directory") or {}).get("epoch") or 0,
         voting=int(present),
         members=int(total),

@@ -6,7 +6,7 @@ protocol is specified in docs/develop/consensus-protocol.md.
 Terms used in this package:
 
 - *directory*: the membership directory, which lists the validators of an epoch with their keys and voting weights.
-- *sequencer*: the leader that orders actions. It holds a lease, and every change of the holder raises the *term*.
+- *leader*: the validator that orders actions. It holds a lease, and every change of the holder raises the *term*.
 - *round*: the pair (term, attempt), compared in this order.
 - *f + 1 weight*: the smallest voting weight that must include an honest validator.
 - *polka*: a quorum of prevotes for one block in one round.

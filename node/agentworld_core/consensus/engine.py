@@ -47,7 +47,7 @@ from agentworld_core.consensus.height import HeightVoting, VotingStep, check_own
 from agentworld_core.consensus.links import MAX_ROUND_TRIP_MS, value_of_quorum
 from agentworld_core.consensus.recovery import RecoveryState, VoteRecovery
 from agentworld_core.consensus.schedule import (
-    SEQUENCER_ATTEMPTS,
+    LEADER_ATTEMPTS,
     ProposerSchedule,
     TimeoutBackoff,
     Timers,
@@ -72,7 +72,7 @@ from agentworld_core.messages import (
 class ConsensusEngine:
     """The consensus state machine of one node, which either votes as a validator or only follows the votes.
 
-    Safety does not depend on the network, the timers or the sequencer lease. It does require that a validator remembers
+    Safety does not depend on the network, the timers or the leader lease. It does require that a validator remembers
     its own votes across restarts. Either ``durable`` must contain every message that the validator had stored, or
     ``record`` (a summary of the votes on its disk) must be given. With a ``record``, the engine asks its peers for lost
     votes before it signs anything.
@@ -158,7 +158,7 @@ class ConsensusEngine:
 
     @property
     def should_yield(self) -> bool:
-        """Whether this node is the sequencer and should release its lease, because its proposals do not get through.
+        """Whether this node is the leader and should release its lease, because its proposals do not get through.
 
         This happens, for example, if it can reach the lease store but not the other validators, which then have to
         propose in its place.
@@ -173,13 +173,11 @@ class ConsensusEngine:
             return True
         if voting.round.term != term:
             return False
-        # A new term aborts all rounds of the current one. The sequencer therefore waits until another proposer's block
+        # A new term aborts all rounds of the current one. The leader therefore waits until another proposer's block
         # is decided, or until the round-robin rotation has included an honest proposer.
-        if voting.round.term == voting.first_round.term and voting.first_round.attempt >= SEQUENCER_ATTEMPTS:
+        if voting.round.term == voting.first_round.term and voting.first_round.attempt >= LEADER_ATTEMPTS:
             return True
-        return voting.in_progress and voting.round.attempt >= SEQUENCER_ATTEMPTS + rotation_for_f_plus_1(
-            voting.directory
-        )
+        return voting.in_progress and voting.round.attempt >= LEADER_ATTEMPTS + rotation_for_f_plus_1(voting.directory)
 
     def view(self) -> HeightView | None:
         """Return a copy of the voting state for status reports, or None before the first HeightStarted event."""
@@ -467,7 +465,7 @@ class ConsensusEngine:
     def _may_hurry(self, voting: HeightVoting) -> bool:
         """Return whether this validator may cut the timeouts of a round that it expects to fail.
 
-        The sequencer always gets the full timeouts, because the lease decides when to replace it. So does every
+        The leader always gets the full timeouts, because the lease decides when to replace it. So does every
         proposer after one full rotation. Otherwise the rounds would spin while every block is rejected, and validators
         that wrongly took each other for absent would never finish a round.
         """

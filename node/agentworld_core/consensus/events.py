@@ -62,7 +62,7 @@ class Timeouts:
 class ConsensusSettings:
     """The identity and timing settings of a node's consensus engine.
 
-    ``validator_id`` is None for a node that does not vote. In a ``leaseless`` world there is no sequencer, and the
+    ``validator_id`` is None for a node that does not vote. In a ``leaseless`` world there is no leader, and the
     validators propose round-robin.
     """
 
@@ -143,7 +143,7 @@ class HeightStarted:
 
 @dataclass(frozen=True)
 class LeaseObserved:
-    """Event: the term or holder of the sequencer lease, as this node sees it, has changed.
+    """Event: the term or holder of the leader lease, as this node sees it, has changed.
 
     ``holder`` is None if the lease is released or has expired.
     """

@@ -5,7 +5,7 @@ Line numbers in comments refer to algorithm 1 in Buchman, Kwon and Milosevic, "T
 validator, and nil is ``None``. A *polka* is a quorum of prevotes for one block in one round.
 
 Unlike in the paper, a round is the pair ``(lease term, attempt)``. Safety needs only a total order of rounds, so a new
-lease term is simply a higher round. The holder of the lease, the sequencer, proposes first. The lease affects liveness,
+lease term is simply a higher round. The holder of the lease, the leader, proposes first. The lease affects liveness,
 but never which block is decided.
 
 Event handlers mostly just record their input. ``advance`` then applies the rules until none of them changes the state,
@@ -40,7 +40,7 @@ from agentworld_core.consensus.events import (
     ValidationPostponed,
     VoteReceived,
 )
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS, ProposerSchedule, rotation_for_f_plus_1
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS, ProposerSchedule, rotation_for_f_plus_1
 from agentworld_core.consensus.votes import Proposals, VoteBook
 from agentworld_core.errors import StateMismatch
 from agentworld_core.hashing import content_id
@@ -174,11 +174,11 @@ class HeightVoting:
             self.forgotten.note_vote(signed)
 
     def on_lease(self) -> None:
-        """Handle a change of the sequencer lease. A higher term starts a new round."""
+        """Handle a change of the leader lease. A higher term starts a new round."""
         if not self.decided and self.proposers.term > self.round.term:
             self._start_round(Round(self.proposers.term, 0))
         elif self._built is not None and self._built.result is None:
-            # A sequencer that is short of CPU may renew its lease late, and builds no block while the lease has lapsed.
+            # A leader that is short of CPU may renew its lease late, and builds no block while the lease has lapsed.
             # Without another build request it would propose nothing until the round times out.
             self._build_requested = False
 
@@ -278,7 +278,7 @@ class HeightVoting:
             # Lines 65 to 67: no block got a quorum of precommits in time, so start the next round. Not in the paper: if
             # the rotation has included an honest proposer and still got no quorum, the other validators may be in a
             # higher term, so try to join that term instead.
-            rotation_attempts = self.round.attempt + 1 - SEQUENCER_ATTEMPTS
+            rotation_attempts = self.round.attempt + 1 - LEADER_ATTEMPTS
             rotation_failed = rotation_attempts > 0 and rotation_attempts % rotation_for_f_plus_1(self.directory) == 0
             if rotation_failed and self._join_higher_term():
                 return
@@ -328,7 +328,7 @@ class HeightVoting:
         return True
 
     def _accept_waiting(self) -> bool:
-        # Lines 22 and 28 accept a proposal only from the proposer of the round. This node may learn the sequencer of a
+        # Lines 22 and 28 accept a proposal only from the proposer of the round. This node may learn the leader of a
         # term only after its proposal, or never. Prevotes with f + 1 weight then confirm the proposer instead.
         if self.proposals.accepted(self.round) is not None:
             return False

@@ -1,7 +1,7 @@
 """Proposer selection for each round, and the bookkeeping of timers and timeout backoff.
 
-The sequencer, which holds the lease, proposes in the first attempts of a term. In later attempts the members propose
-round-robin. Without this rotation, a sequencer that gets no block decided would halt the world for as long as it renews
+The leader, which holds the lease, proposes in the first attempts of a term. In later attempts the members propose
+round-robin. Without this rotation, a leader that gets no block decided would halt the world for as long as it renews
 its lease.
 """
 
@@ -14,8 +14,8 @@ from agentworld_core.consensus.events import CancelTimer, SetTimer
 from agentworld_core.membership.directory import quorum_weight, total_weight
 from agentworld_core.messages import Directory, Round
 
-SEQUENCER_ATTEMPTS = 3
-"""The number of attempts per term in which the sequencer proposes. After that, the members propose round-robin."""
+LEADER_ATTEMPTS = 3
+"""The number of attempts per term in which the leader proposes. After that, the members propose round-robin."""
 _TERMS_KEPT = 8
 
 
@@ -24,25 +24,25 @@ class ProposerSchedule:
 
     def __init__(self, *, leaseless: bool):
         self.leaseless = leaseless
-        self._sequencer_by_term: dict[int, str] = {}
+        self._leader_by_term: dict[int, str] = {}
         self.term = 0
         """The highest lease term seen so far, or 0."""
-        self._current_sequencer: str | None = None
+        self._current_leader: str | None = None
 
     def observe(self, term: int, holder: str | None) -> None:
         """Record the holder of the lease in a term, or None if the lease is released or has expired.
 
-        An observation of an older term does not change the current sequencer.
+        An observation of an older term does not change the current leader.
         """
         if self.leaseless:
             return
         if holder is not None:
-            self._sequencer_by_term[term] = holder
-            while len(self._sequencer_by_term) > _TERMS_KEPT:
-                del self._sequencer_by_term[min(self._sequencer_by_term)]
+            self._leader_by_term[term] = holder
+            while len(self._leader_by_term) > _TERMS_KEPT:
+                del self._leader_by_term[min(self._leader_by_term)]
         if term >= self.term:
             self.term = term
-            self._current_sequencer = holder
+            self._current_leader = holder
 
     def proposer_of(self, round_: Round, *, height: int, directory: Directory) -> str | None:
         """Return the id of the validator whose proposals are valid in a round, or None if it is unknown."""
@@ -50,35 +50,35 @@ class ProposerSchedule:
         if self.rotates(round_):
             members = directory.members
             return members[(height + round_.attempt) % len(members)].member_id
-        return self._sequencer_by_term.get(round_.term)
+        return self._leader_by_term.get(round_.term)
 
     def active_proposer(self, round_: Round, *, height: int, directory: Directory) -> str | None:
         """Return the id of the validator that may propose in a round right now, or None.
 
-        Unlike ``proposer_of``, this excludes a sequencer whose lease is released, expired or superseded.
+        Unlike ``proposer_of``, this excludes a leader whose lease is released, expired or superseded.
         """
         if self.rotates(round_):
             return self.proposer_of(round_, height=height, directory=directory)
-        return self._current_sequencer if round_.term == self.term else None
+        return self._current_leader if round_.term == self.term else None
 
     def rotates(self, round_: Round) -> bool:
-        """Return whether the proposer of a round is chosen round-robin instead of being the sequencer."""
-        return self.leaseless or round_.attempt >= SEQUENCER_ATTEMPTS
+        """Return whether the proposer of a round is chosen round-robin instead of being the leader."""
+        return self.leaseless or round_.attempt >= LEADER_ATTEMPTS
 
     def first_round(self, parent: Round) -> Round:
         """Return the lowest round of a height, given the round in which its parent block was built.
 
-        A height starts in its parent's lease term, so that an earlier sequencer cannot propose. The first attempts of a
-        term normally belong to the sequencer, and later ones rotate among the members. If the parent came from that
-        rotation, the sequencer has failed, so its attempts are skipped.
+        A height starts in its parent's lease term, so that an earlier leader cannot propose. The first attempts of a
+        term normally belong to the leader, and later ones rotate among the members. If the parent came from that
+        rotation, the leader has failed, so its attempts are skipped.
         """
         if self.leaseless:
             return Round(0, 0)
-        return Round(parent.term, SEQUENCER_ATTEMPTS if self.rotates(parent) else 0)
+        return Round(parent.term, LEADER_ATTEMPTS if self.rotates(parent) else 0)
 
     def holds(self, validator_id: str, term: int) -> bool:
         """Return whether the validator currently holds the lease in this term, as far as this node knows."""
-        return not self.leaseless and (self.term, self._current_sequencer) == (term, validator_id)
+        return not self.leaseless and (self.term, self._current_leader) == (term, validator_id)
 
 
 def rotation_for_f_plus_1(directory: Directory) -> int:
@@ -152,6 +152,6 @@ class TimeoutBackoff:
 
     def tries(self, round_: Round) -> int:
         """Return the number of attempts at this height that preceded the given round."""
-        # A height may skip the sequencer's attempts of its first term. These were never made, so they do not count.
+        # A height may skip the leader's attempts of its first term. These were never made, so they do not count.
         skipped = self._first.attempt if round_.term == self._first.term else 0
         return self._attempts_in_past_terms + round_.attempt - skipped

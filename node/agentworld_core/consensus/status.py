@@ -58,7 +58,7 @@ class HeightView:
     decided: bool
     # The hash of a block that a quorum has precommitted, but that this node does not have yet.
     missing_decided_block: str | None
-    # Whether the members propose round-robin, because the world has no lease or the sequencer's attempts have failed.
+    # Whether the members propose round-robin, because the world has no lease or the leader's attempts have failed.
     is_round_robin: bool
     # The proposer of the round, if known.
     proposer: str | None
@@ -168,11 +168,11 @@ NO_QUORUM = "NoQuorum"
 
 #: No validator holds the leader lease.
 #: Action: Check that at least one validator is ready (`/readyz`) and can reach the API server.
-NO_WRITER = "NoWriter"
+NO_LEADER = "NoWriter"
 
 #: The leader lease was edited manually, and its holder is not a validator.
 #: Action: Wait until the lease expires. A validator then acquires it.
-UNKNOWN_WRITER = "UnknownWriter"
+UNKNOWN_LEADER = "UnknownWriter"
 
 #: The node cannot read the leader lease.
 #: Action: Check the API server. In a local world, check the directory that contains `lease.json`.
@@ -180,7 +180,7 @@ LEASE_UNREACHABLE = "LeaseUnreachable"
 
 #: The proposer is not connected to this node.
 #: Action: Wait until the lease expires, or check the network.
-WRITER_AWAY = "WriterAway"
+LEADER_AWAY = "WriterAway"
 
 #: The proposer has not proposed a block. After three attempts, other validators propose instead.
 #: Action: Check the proposer's log.
@@ -272,9 +272,9 @@ MOVING = "Moving"
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseObservation:
-    """The state of the sequencer lease as one node observes it.
+    """The state of the leader lease as one node observes it.
 
-    ``holder`` is the sequencer. ``expires_in_ms`` is None while there is no holder. ``unchanged_ms`` is the time since
+    ``holder`` is the leader. ``expires_in_ms`` is None while there is no holder. ``unchanged_ms`` is the time since
     the holder or the term last changed. ``answers`` is True while the lease store is reachable.
     """
 
@@ -535,7 +535,7 @@ def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[s
         return problem
     proposer_id = view.may_propose or (None if lease is None else lease.holder)
     if proposer_id is not None and proposer_id != view.own_id and proposer_id not in snapshot.connected:
-        return WRITER_AWAY, f"{proposer_id} is the current proposer, but is unreachable from this node"
+        return LEADER_AWAY, f"{proposer_id} is the current proposer, but is unreachable from this node"
     if not view.open:
         return PACING, "waiting for the block interval to pass"
     if proposer_id is not None and proposer_id == view.own_id:
@@ -556,7 +556,7 @@ def _diagnose_missing_holder(lease: LeaseObservation) -> tuple[str, str] | None:
     if not lease.answers:
         return LEASE_UNREACHABLE, "this node cannot reach the store of the leader lease"
     if lease.holder is None:
-        return NO_WRITER, "no validator holds the leader lease"
+        return NO_LEADER, "no validator holds the leader lease"
     return None
 
 
@@ -568,7 +568,7 @@ def _diagnose_lease(lease: LeaseObservation, view: HeightView) -> tuple[str, str
             f"the leader lease is held by {lease.holder}, which is not a validator; "
             "a validator will acquire the lease when it expires"
         )
-        return UNKNOWN_WRITER, message
+        return UNKNOWN_LEADER, message
     return None
 
 

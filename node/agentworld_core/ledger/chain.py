@@ -86,7 +86,7 @@ class ChainLinks:
 
     @property
     def term(self) -> int:
-        """The sequencer lease term in which the latest block was built.
+        """The leader lease term in which the latest block was built.
 
         Blocks and votes of lower terms are rejected.
         """

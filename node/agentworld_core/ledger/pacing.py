@@ -94,12 +94,12 @@ MIN_CPU_PERCENT = 20
 
 Builds shorter than ``SLOW_BUILD_MS`` never count.
 """
-# A sequencer steps down after this many slow builds within SLOW_WINDOW_MS, if they span at least SLOW_FOR_MS.
+# A leader steps down after this many slow builds within SLOW_WINDOW_MS, if they span at least SLOW_FOR_MS.
 SLOW_BUILDS = 5
 SLOW_FOR_MS = 20_000
 SLOW_WINDOW_MS = 120_000
 STEP_DOWN_INTERVAL_MS = 300_000
-"""A node steps down at most this often. If all validators are equally slow, a change of sequencer only costs time."""
+"""A node steps down at most this often. If all validators are equally slow, a change of leader only costs time."""
 
 
 def is_starved(*, wall_ms: int, cpu_ms: int) -> bool:
@@ -108,13 +108,13 @@ def is_starved(*, wall_ms: int, cpu_ms: int) -> bool:
 
 
 class SlowLeaderDetector:
-    """Decides when the sequencer should hand over its lease, because another validator may build blocks faster.
+    """Decides when the leader should hand over its lease, because another validator may build blocks faster.
 
-    The sequencer steps down after repeated slow builds. A build counts as slow if an action or timer event could not be
+    The leader steps down after repeated slow builds. A build counts as slow if an action or timer event could not be
     executed, or if the process was starved of CPU. A long build alone does not count: expensive actions take as long on
     every validator.
 
-    If its WebAssembly sandbox is faulty, the sequencer steps down immediately. It would otherwise keep delaying actions
+    If its WebAssembly sandbox is faulty, the leader steps down immediately. It would otherwise keep delaying actions
     that other validators can execute.
     """
 
@@ -123,7 +123,7 @@ class SlowLeaderDetector:
         self._stepped_down_at_ms: int | None = None
 
     def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failures: Sequence[Failure]) -> bool:
-        """Record a finished block build, and return whether the sequencer should give up its lease now."""
+        """Record a finished block build, and return whether the leader should give up its lease now."""
         if not (failures or is_starved(wall_ms=wall_ms, cpu_ms=cpu_ms)):
             return False
         slow_at_ms = self._slow_at_ms

@@ -209,7 +209,7 @@ def _check_follows_head(chain: ChainLinks, block: WorldBlock) -> None:
     ):
         if stated != expected:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
-    # Fencing: block terms never decrease, so a previous sequencer cannot add a block with its old term.
+    # Fencing: block terms never decrease, so a previous leader cannot add a block with its old term.
     if block.term < chain.term or (chain.parameters.leaseless and block.term != 0):
         detail = (
             "must be 0 in a world without a leader lease"

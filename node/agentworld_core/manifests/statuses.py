@@ -74,7 +74,7 @@ class WorldHead(Head):
 
 
 @dataclass(frozen=True, kw_only=True)
-class SequencerStatus:
+class LeaderStatus:
     """The current leader, which is the validator that orders actions, according to its Lease."""
 
     #: Id of the validator that holds the Lease and is therefore the leader. Empty while there is no leader.
@@ -384,7 +384,7 @@ class WorldStatus:
     head: WorldHead | None = None
     #: Current leader, which is the validator that orders actions, according to its Lease. Not set in a shared world,
     #: where the validators take turns.
-    sequencer: SequencerStatus | None = None
+    sequencer: LeaderStatus | None = None
     validators: ValidatorCounts | None = None  #: Number, readiness and fault tolerance of the validators.
     #: Signed card of this party, with its public keys and addresses. It contains no secrets; send it to the other
     #: parties. Set only with spec.join.

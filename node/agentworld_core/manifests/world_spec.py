@@ -120,7 +120,7 @@ class MempoolSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
-class SequencerSpec:
+class LeaderSpec:
     """The timings of the lease that elects the leader, which is the validator that orders actions."""
 
     RULES: ClassVar = (
@@ -730,7 +730,7 @@ class WorldSpec:
     #: Leader election timings. The leader is the validator that orders actions. These timings determine how quickly
     #: another validator takes over when the leader fails, and must satisfy leaseDuration > renewDeadline > retryPeriod
     #: x 1.2.
-    sequencer: SequencerSpec = SequencerSpec()
+    sequencer: LeaderSpec = LeaderSpec()
     #: Snapshots, retention and size limit of the nodes' data, and the bucket that backs up the ledger.
     storage: StorageSpec = StorageSpec()
     #: Recovery point and encrypted key backup for the bucket of spec.storage.objectStore.

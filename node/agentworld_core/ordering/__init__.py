@@ -1,4 +1,4 @@
-"""Ordering of actions: the mempool, fair scheduling, rate limits, and the lease that elects the sequencer.
+"""Ordering of actions: the mempool, fair scheduling, rate limits, and the lease that elects the leader.
 
-The sequencer is the leader that orders actions into blocks. Nothing in this package performs I/O or reads a clock.
+The leader is the validator that orders actions into blocks. Nothing in this package performs I/O or reads a clock.
 """

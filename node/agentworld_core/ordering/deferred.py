@@ -1,6 +1,6 @@
 """Deferred actions: gossip that a follower has decoded, but not yet verified or added to its mempool.
 
-A follower needs the actions of other gateways only if it becomes the sequencer. In a busy world nearly all of them are
+A follower needs the actions of other gateways only if it becomes the leader. In a busy world nearly all of them are
 committed within a second, so admitting them to the mempool is wasted work. The follower therefore holds them here, and
 drops the ones that appear in a block. The rest are admitted when the world stops being busy, or when a proposal or a
 client needs them.
@@ -25,7 +25,7 @@ STALL_MS = 1500
 """A follower stops postponing the verification of gossiped actions after this long without progress.
 
 Progress means that a block is executed or committed. Postponed actions count as pending work, so they start the timeout
-against an unresponsive sequencer as early as verified ones would. This time is well below that timeout, so invalid
+against an unresponsive leader as early as verified ones would. This time is well below that timeout, so invalid
 gossip is discarded before it can cost a consensus round.
 """
 MAX_AGE_MS = 10_000

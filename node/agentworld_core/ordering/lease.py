@@ -1,6 +1,6 @@
-"""Leader election for the sequencer: acquire, renew, release and transfer its lease.
+"""Leader election: acquire, renew, release and transfer the leader lease.
 
-The sequencer is the leader that orders actions. Wire messages call it the *writer*, and the lease record calls it the
+The leader orders the actions. Wire messages call it the *writer*, and the lease record calls it the
 *holder*. The lease store needs only compare-and-swap on a single record, such as a Kubernetes Lease. No node reads the
 clock of another machine. Two rules prevent two nodes from holding the lease at the same time:
 
@@ -34,10 +34,10 @@ MAX_DURATION_FACTOR = 4
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseTimings:
-    """The timing settings of the sequencer lease, as in Kubernetes leader election.
+    """The timing settings of the leader lease, as in Kubernetes leader election.
 
     Other nodes may take over a lease that has not been renewed for ``duration_ms``. The holder stops acting as the
-    sequencer after ``renew_deadline_ms`` without a renewal. ``retry_period_ms`` is the interval between retries, and
+    leader after ``renew_deadline_ms`` without a renewal. ``retry_period_ms`` is the interval between retries, and
     determines ``renew_interval_ms``.
     """
 
@@ -72,7 +72,7 @@ class LeaseTimings:
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseRecord:
-    """The sequencer lease as read from its store.
+    """The leader lease as read from its store.
 
     ``holder`` is None after a release. ``version`` changes with every write, and is used for compare-and-swap.
     """
@@ -104,7 +104,7 @@ class LeaseWrite:
 
 
 class LeaseKeeper:
-    """One node's state machine for the sequencer lease. It performs no I/O.
+    """One node's state machine for the leader lease. It performs no I/O.
 
     The caller reports each read of the record to ``observe``, asks ``decide`` for the next write, and reports a
     successful write to ``note_written``.
@@ -197,7 +197,7 @@ class LeaseKeeper:
     ) -> LeaseWrite | int:
         """Return the lease write to perform now, or else the time until which to wait unless the record changes.
 
-        ``wanted`` is True while this node is ready to be the sequencer. ``term_floor`` is the highest term in the chain
+        ``wanted`` is True while this node is ready to be the leader. ``term_floor`` is the highest term in the chain
         or in consensus. Blocks of a lower term are fenced off, so a holder below that term reacquires the lease with a
         higher one. If ``successor`` is given and this node holds the lease, the lease is transferred to that node.
         """
@@ -205,7 +205,7 @@ class LeaseKeeper:
         record = self._record
         if record is not None and record.holder == self.holder_id:
             if successor is not None and self.is_held(now_ms):
-                # As in a release, this node stops being the sequencer before the write. The record goes directly to the
+                # As in a release, this node stops being the leader before the write. The record goes directly to the
                 # successor, so no third node can acquire the lease in between.
                 self._held_until_ms = None
                 return self._build_write(successor, self._highest_term + 1)
@@ -221,7 +221,7 @@ class LeaseKeeper:
     def _decide_as_holder(self, record: LeaseRecord, now_ms: int, *, wanted: bool) -> LeaseWrite | int:
         """Decide the next step when the record names this node: release, reacquire in a higher term, renew or wait."""
         if not wanted:
-            # Release the lease, so that other nodes need not wait for it to expire. This node stops being the sequencer
+            # Release the lease, so that other nodes need not wait for it to expire. This node stops being the leader
             # first, because another node may acquire the lease before the response to the write arrives. It then stays
             # out of the election for one lease duration.
             self._held_until_ms = None
@@ -259,7 +259,7 @@ class LeaseKeeper:
 # Transfer of the lease at the request of governance.
 #
 # A request names the current term. The transfer raises the term, so a request cannot be replayed, and an unused request
-# expires. A transfer affects only liveness, because any member may be the sequencer at any time.
+# expires. A transfer affects only liveness, because any member may be the leader at any time.
 
 MAX_TRANSFER_VALIDITY_MS = 10 * 60_000
 """A transfer request may expire at most this far in the future."""
@@ -267,33 +267,33 @@ MAX_TRANSFER_VALIDITY_MS = 10 * 60_000
 
 @message(72, "writer_transfer")
 class WriterTransfer:
-    """A request, signed by governance, to transfer the sequencer lease to another validator."""
+    """A request, signed by governance, to transfer the leader lease to another validator."""
 
     world_id: Id
-    target_id: Id  #: the validator that is to become the sequencer
+    target_id: Id  #: the validator that is to become the leader
     term: U64  #: the current term; the request is invalid in any other term
     expires_at_ms: I64  #: the request is invalid from this time on
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
 
 
 @message(73, "writer")
-class Writer:
-    """The current sequencer and its term, as far as one node knows."""
+class Leader:
+    """The current leader and its term, as far as one node knows."""
 
-    holder_id: Id | None  #: null: the node knows of no sequencer
+    holder_id: Id | None  #: null: the node knows of no leader
     term: U64
 
 
 @message(74, "readiness")
 class Readiness:
-    """Whether a validator is ready to become the sequencer, and the height of its ledger."""
+    """Whether a validator is ready to become the leader, and the height of its ledger."""
 
     reason: str | None  #: why it is not ready; null: it is ready
     height: U64  #: the height of its newest block
 
 
 def check_has_lease(parameters: Parameters) -> None:
-    """Raise Unsupported if the world has no sequencer lease, because its validators propose round-robin."""
+    """Raise Unsupported if the world has no leader lease, because its validators propose round-robin."""
     if parameters.leaseless:
         raise Unsupported("this world has no leader to transfer: its validators take turns proposing blocks")
 
@@ -301,7 +301,7 @@ def check_has_lease(parameters: Parameters) -> None:
 def check_transfer(
     request: WriterTransfer, directory: Directory, *, revoked_key_ids: Collection[str] = (), now_ms: int
 ) -> None:
-    """Verify a request to transfer the sequencer lease.
+    """Verify a request to transfer the leader lease.
 
     Raises an AgentWorldError unless enough governance keys have signed it, its target is a member of the directory, and
     it expires within the next ten minutes. ``now_ms`` is Unix time.
@@ -321,14 +321,14 @@ def check_transfer(
         )
 
 
-def check_term(request: WriterTransfer, writer: Writer) -> None:
-    """Raise StateMismatch unless there is a sequencer, and its term is the one that the transfer request names."""
-    if writer.holder_id is None:
+def check_term(request: WriterTransfer, leader: Leader) -> None:
+    """Raise StateMismatch unless there is a leader, and its term is the one that the transfer request names."""
+    if leader.holder_id is None:
         raise StateMismatch(
             "there is currently no leader", field="term", value=request.term, remedy="wait until a leader is elected"
         )
-    if request.term != writer.term:
-        detail = f"is outdated: the leader is now {writer.holder_id}, in term {writer.term}"
+    if request.term != leader.term:
+        detail = f"is outdated: the leader is now {leader.holder_id}, in term {leader.term}"
         raise StateMismatch(
             detail, field="term", value=request.term, remedy="if you still want the transfer, sign a new request"
         )

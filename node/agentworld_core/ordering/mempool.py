@@ -57,13 +57,13 @@ the slowest link is added to it.
 MAX_GAP_WAIT_MS = 10_000
 """The limit of that wait in real time.
 
-It is below the sum of the sequencer's propose timeouts. Otherwise a flood of invalid actions could stop its clock until
+It is below the sum of the leader's propose timeouts. Otherwise a flood of invalid actions could stop its clock until
 the other validators propose in its place.
 """
 BACKLOG_GAP_WAIT_MS = 60_000
 """The limit of that wait while a peer's backlog is arriving over a slow link, and blocks are being committed.
 
-The other validators have no reason to replace a sequencer that commits, so ``MAX_GAP_WAIT_MS`` then counts from the
+The other validators have no reason to replace a leader that commits, so ``MAX_GAP_WAIT_MS`` then counts from the
 last commit.
 """
 LARGE_GAP_WAIT_MS = 75
@@ -616,7 +616,7 @@ class Mempool:
             return True
         if len(self) > self.batch_limits.max_actions or self.bytes > self.batch_limits.max_bytes:
             return True
-        # A new sequencer has no batch of its own to judge by, so it looks at the age of the oldest action.
+        # A new leader has no batch of its own to judge by, so it looks at the age of the oldest action.
         oldest = self.oldest(now_ms)
         if oldest is None:
             return False

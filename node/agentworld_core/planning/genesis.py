@@ -109,7 +109,7 @@ def build_shared_genesis(
     genesis = Genesis(
         world_id=directory.world_id,
         created_at_ms=created_at_ms,
-        # Validators propose in turn instead of electing a sequencer. Each party would have its own lease, and the
+        # Validators propose in turn instead of electing a leader. Each party would have its own lease, and the
         # holders would supersede each other's terms forever.
         parameters=dataclasses.replace(world_parameters(world), leaseless=True),
         directory=directory,

@@ -34,11 +34,11 @@ from agentworld_core.manifests.world_spec import (
     MAX_RATE,
     MAX_WORKERS,
     GatewaySpec,
+    LeaderSpec,
     LoggingSpec,
     MempoolSpec,
     NetworkSpec,
     RestoreSpec,
-    SequencerSpec,
     StorageSpec,
 )
 from agentworld_core.messages import Directory
@@ -63,7 +63,7 @@ def host_port(host: str, port: int) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseConfig:
-    """The storage and the timings of a lease, such as the one that elects the sequencer.
+    """The storage and the timings of a lease, such as the one that elects the leader.
 
     ``kind`` is ``kubernetes`` for a Lease object (``namespace`` and ``name``), or ``file`` for a file on one machine
     (``path``). With ``none`` there is no lease, and the validators take turns proposing blocks.
@@ -184,7 +184,7 @@ class NodeSettings:
     """
 
     mempool: MempoolSpec = dataclasses.field(default_factory=MempoolSpec)
-    sequencer: SequencerSpec = dataclasses.field(default_factory=SequencerSpec)
+    sequencer: LeaderSpec = dataclasses.field(default_factory=LeaderSpec)
     storage: StorageSpec = dataclasses.field(default_factory=StorageSpec)
     gateway: GatewaySpec = dataclasses.field(default_factory=GatewaySpec)
     network: NetworkSpec = dataclasses.field(default_factory=NetworkSpec)

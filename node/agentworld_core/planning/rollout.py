@@ -47,7 +47,7 @@ class RolloutNode:
     """The state of one validator that should be running, as input for planning a rollout.
 
     - ``outdated``: its pod must be replaced.
-    - ``is_sequencer``: it is the leader that currently orders actions.
+    - ``is_leader``: it currently orders actions.
     - ``problem``: why the validator is not fully healthy, according to its own status. Empty if it is healthy.
     - ``votes``: it can vote now, which is possible even with a ``problem``.
     - ``keep_reason``: why its pod must not be deleted. Empty if it may be deleted.
@@ -56,7 +56,7 @@ class RolloutNode:
 
     name: str
     outdated: bool = False
-    is_sequencer: bool = False
+    is_leader: bool = False
     problem: str = ""
     votes: bool = False
     keep_reason: str = ""
@@ -143,10 +143,10 @@ def _replacement_order(node: RolloutNode) -> tuple[bool, bool, bool, bool]:
     """Return the sort key that decides which outdated validator is replaced first.
 
     Validators whose pods must be kept come after all others. Unhealthy and non-voting validators go first, because
-    restarting them costs the least. The sequencer goes last, so that the lease moves only once.
+    restarting them costs the least. The leader goes last, so that the lease moves only once.
     """
     is_healthy = not node.problem
-    return bool(node.keep_reason), is_healthy, node.votes, node.is_sequencer
+    return bool(node.keep_reason), is_healthy, node.votes, node.is_leader
 
 
 def _blocks_replacement(node: RolloutNode, candidate: RolloutNode) -> bool:

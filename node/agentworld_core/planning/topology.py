@@ -35,7 +35,7 @@ IMPLIED_LABEL = "agentworld.dev/implied"
 WORLD_LABEL = "agentworld.dev/world"
 VALIDATOR_LABEL = "agentworld.dev/validator"
 TRANSFER_TO = "agentworld.dev/transfer-to"
-"""The annotation of a World that names the Validator to which the sequencer role should be transferred."""
+"""The annotation of a World that names the Validator to which the leader role should be transferred."""
 
 FOLLOWERS = {"gateway": ("gateway",), "observer": ("observer",)}
 """The kinds of follower nodes, which have no Validator resource and do not vote, each with its roles."""
@@ -448,7 +448,7 @@ def _validator_node(world: World, validator: Validator, key_names: dict[str, str
     # existing pod that has one look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
     if votes:
-        roles.append("sequencer")  # Every voting validator may become the sequencer.
+        roles.append("sequencer")  # Every voting validator may become the leader.
     join_addresses = world.spec.join.addresses if world.spec.join else ()
     addresses = {f"{world.name}-{number}": address for number, address in enumerate(join_addresses)}
     return NodePlan(

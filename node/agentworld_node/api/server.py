@@ -608,12 +608,12 @@ async def publish_revocation(request: web.Request) -> web.Response:
     return web.json_response(await request.app[NODE].membership.submit_revocation(statement, force=force))
 
 
-async def writer(request: web.Request) -> web.Response:
+async def leader(request: web.Request) -> web.Response:
     """Get the current leader and its lease term. A node without access to the leader lease asks a validator."""
-    return web.json_response(document(await request.app[NODE].handover.writer()))
+    return web.json_response(document(await request.app[NODE].handover.leader()))
 
 
-async def transfer_writer(request: web.Request) -> web.Response:
+async def transfer_leader(request: web.Request) -> web.Response:
     """Transfer leadership to the validator named in a governance-signed request, and wait for the takeover."""
     check_media_type(request, (requests.CBOR,))
     transfer = decode_message(WriterTransfer, await request.app[LIMITS].body(request))
@@ -706,8 +706,8 @@ OPERATIONS = (
     Operation(web.get("/v1/time", time_), Role.READ),
     Operation(web.get("/v1/peers", peers), Role.INTERNAL),
     Operation(web.get("/v1/providers/{hash}", providers), Role.INTERNAL),
-    Operation(web.get("/v1/writer", writer), Role.READ),
-    Operation(web.post("/control/v1/writer", transfer_writer), Role.INTERNAL),
+    Operation(web.get("/v1/writer", leader), Role.READ),
+    Operation(web.post("/control/v1/writer", transfer_leader), Role.INTERNAL),
     Operation(web.post("/control/v1/directories", publish_directory), Role.INTERNAL, query=("restore",)),
     Operation(web.post("/control/v1/revocations", publish_revocation), Role.INTERNAL, query=("force",)),
     Operation(web.post("/control/v1/alerts", command_alerts), Role.INTERNAL),

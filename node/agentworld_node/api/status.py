@@ -58,7 +58,7 @@ class StatusReporter:
         chain, revocations, keys = ledger.chain, ledger.revocations, node.keyring.folder.keys
         certificate = ledger.certificate(chain.height)
         signer = node.keyring.signer_at(chain.next_height)
-        writer, term = node.writer()
+        leader, term = node.leader()
         reason, snapshot = node.health.reason(), node.progress.snapshot()
         missing = node.blob_repairer.missing + node.pruner.unavailable_blocks
         bucket_error = node.bucket.ownership.problem or node.bucket.pruning_problem or node.bucket.problem
@@ -100,8 +100,8 @@ class StatusReporter:
             available_key_ids=tuple(sorted(keys.signers)),
             key_problems=(*keys.problems, *filter(None, [node.validator.foreign_vote])),
             voting=signer is not None,
-            writer=writer or "",
-            writer_term=term,
+            leader=leader or "",
+            leader_term=term,
             sync_state=_sync_state(node, is_ready=reason is None),
             sync_reason="" if reason is None else reason.message,
             sync_kind="" if reason is None else reason.kind.value,
@@ -333,7 +333,7 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_throttled_players", lambda: len(node.mempool.throttled(monotonic_ms())))
     gauge("agentworld_peers_connected", lambda: len(node.network.connected()))
     gauge("agentworld_writer", lambda: int(node.lease is not None and node.lease.is_held))
-    gauge("agentworld_lease_term", lambda: node.writer()[1])
+    gauge("agentworld_lease_term", lambda: node.leader()[1])
     gauge("agentworld_network_height", lambda: node.sync.network_height)
     gauge("agentworld_state_bytes", lambda: state_size(ledger.chain.tree))
     gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))

@@ -64,7 +64,7 @@ class BuiltBlock:
 
     assembly: Assembly
     omissions: tuple[Omission, ...]
-    #: the proposer has been too slow for a while, and should release the sequencer lease
+    #: the proposer has been too slow for a while, and should release the leader lease
     should_step_down: bool = False
 
 

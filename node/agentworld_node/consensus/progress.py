@@ -34,7 +34,7 @@ class Progress:
     """Tracks how long this node has been waiting for the next block, and reports why consensus is stalled.
 
     ``failure`` returns the node's fatal error, ``abstention`` the reason why it does not vote, and ``outage`` the
-    reason why it has no quorum. They return None if there is none. ``leader`` returns the id of the sequencer, if it is
+    reason why it has no quorum. They return None if there is none. ``leader`` returns the leader's id, if it is
     known.
     """
 

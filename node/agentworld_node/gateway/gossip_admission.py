@@ -221,7 +221,7 @@ class GossipAdmission:
         errors, still_new = await self.pool.check_unseen([entry.action for entry in entries])
         if set_aside := self._recently_set_aside():
             # A copy of the action may have been in flight when the omission notice arrived. If only this node accepted
-            # it, the node would wait for a block that never comes. As the next sequencer, it could also commit an
+            # it, the node would wait for a block that never comes. As the next leader, it could also commit an
             # action that its sender has given up on.
             entries = [entry for entry in entries if entry.action.action_id not in set_aside]
         forged_messages: set[int] = set()  # their remaining actions are skipped

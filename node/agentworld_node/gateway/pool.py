@@ -67,7 +67,7 @@ class ActionPool:
 
         Deferred actions are gossiped actions that this node holds unverified, outside the mempool. If room is short,
         they must be moved to the mempool, so that they count toward its limits. Otherwise this node would keep
-        accepting actions for which the sequencer has no room, and later actions of the same agents could overtake them.
+        accepting actions for which the leader has no room, and later actions of the same agents could overtake them.
         """
         return self.mempool.has_ample_room(len(self.deferred) + count, self.deferred.bytes)
 

@@ -1,5 +1,5 @@
 """Leader election by lease: the lease stores, the loop that acquires and renews a lease, and planned handovers.
 
-The main lease elects the sequencer, the leader that orders actions, which wire messages and logs call the *writer*.
+The main lease elects the leader, which wire messages call the *writer*.
 Further leases elect the node that runs a background task. The election rules are in ``agentworld_core.ordering.lease``.
 """

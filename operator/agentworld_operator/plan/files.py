@@ -76,7 +76,7 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
             settings.lease,
             kind="none" if topology.party else "kubernetes",
             namespace=world.metadata.namespace,
-            name=objects.sequencer_lease(world.name),
+            name=objects.leader_lease(world.name),
             heartbeat_name=node.name,
         ),
     )

@@ -105,7 +105,7 @@ class ClusterObservation:
     """The objects of other owners that have names which the World needs."""
     refused: tuple[str, ...]
     """One message for each object that the API server has refused, in the form ``Kind name: cause``."""
-    sequencer_lease: Mapping[str, Any] | None
+    leader_lease: Mapping[str, Any] | None
     comparer: str
     """The id of the validator that compares the revocations of all members."""
     redelivery_holders: Mapping[str, str]
@@ -126,9 +126,9 @@ class ClusterObservation:
         return tuple(sorted(name for name, pod in self.followers.items() if pod.exists))
 
     @property
-    def sequencer(self) -> LeaseHolder:
-        """The sequencer (the leader that orders actions) and its term, according to its Lease."""
-        return holder_of(self.sequencer_lease)
+    def leader(self) -> LeaseHolder:
+        """The leader and its term, according to its Lease."""
+        return holder_of(self.leader_lease)
 
 
 def can_vote(node: NodePlan, membership: MembershipResult, status: NodeStatus | None, pod: PodState) -> bool:

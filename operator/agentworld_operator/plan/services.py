@@ -425,30 +425,30 @@ def _has_event_sink(topology: Topology) -> bool:
 def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
     """Return the names of the Leases that the given validators need access to.
 
-    These are the sequencer's Lease, the Lease that elects the validator that compares revoked keys, and each
+    These are the leader's Lease, the Lease that elects the validator that compares revoked keys, and each
     validator's own Lease for retrying undelivered alerts.
 
     The validators of a party in a shared world hold no Lease. If they post alerts as Events, they only read the
-    sequencer's Lease, to learn which World the Events are about.
+    leader's Lease, to learn which World the Events are about.
     """
     name = topology.world.name
     if topology.party:
-        return [objects.sequencer_lease(name)] if _has_event_sink(topology) else []
+        return [objects.leader_lease(name)] if _has_event_sink(topology) else []
     replays = [objects.redelivery_lease(name, node.name) for node in nodes]
-    return [objects.sequencer_lease(name), objects.reconcile_lease(name), *replays]
+    return [objects.leader_lease(name), objects.reconcile_lease(name), *replays]
 
 
 def leases(topology: Topology, *, last_term: int) -> list[Object]:
     """Build the Leases that a World's validators use, without a holder. The operator only creates these objects.
 
-    A Lease's term (the number of its leadership period) is its ``leaseTransitions`` + 1. The sequencer's Lease starts
+    A Lease's term (the number of its leadership period) is its ``leaseTransitions`` + 1. The leader's Lease starts
     at ``last_term``, which is 0 if it has never been held.
     """
     world = topology.world.metadata
-    sequencer = _lease(metadata(world, objects.sequencer_lease(world.name), component="sequencer"))
+    leader = _lease(metadata(world, objects.leader_lease(world.name), component="sequencer"))
     if last_term > 0:
-        sequencer["spec"] = {"leaseTransitions": last_term - 1}
-    result = [sequencer, _lease(metadata(world, objects.reconcile_lease(world.name), component="reconcile"))]
+        leader["spec"] = {"leaseTransitions": last_term - 1}
+    result = [leader, _lease(metadata(world, objects.reconcile_lease(world.name), component="reconcile"))]
     result += [
         _lease(
             metadata(world, objects.redelivery_lease(world.name, node.name), component="validator", validator=node.name)

@@ -61,7 +61,7 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     )
     if degraded.get("status") == TRUE and degraded.get("reason") not in quiet_reasons:
         yield EventRecord(str(degraded.get("reason")), str(degraded.get("message")), type=WARNING)
-    yield from _sequencer_events(before, status)
+    yield from _leader_events(before, status)
     yield from _party_events(before, status, own_party=name_of(stored))
     yield from _revocation_events(before, status)
     yield from _alert_events(before, status)
@@ -129,12 +129,12 @@ def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Ite
         yield EventRecord(str(reason), str(message), type=WARNING)
 
 
-def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+def _leader_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     old, new = before.get("sequencer") or {}, status.get("sequencer") or {}
     if int(new.get("term") or 0) < int(old.get("term") or 0):
         return  # the Lease was edited by hand, which the condition Degraded reports
     if new.get("holder") and (new.get("holder"), new.get("term")) != (old.get("holder"), old.get("term")):
-        yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the leader (term {new.get('term')})")
+        yield EventRecord(reasons.LEADER_CHANGED, f"{new['holder']} is the leader (term {new.get('term')})")
 
 
 def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own_party: str) -> Iterator[EventRecord]:

@@ -96,7 +96,7 @@ def observe_cluster(
         pending_load_balancers=tuple(pending_load_balancers(scope.topology, applier.owned("Service"))),
         foreign=tuple(dict.fromkeys(applier.foreign)),
         refused=_describe_refusals(scope),
-        sequencer_lease=scope.sequencer_lease,
+        leader_lease=scope.leader_lease,
         comparer=_find_comparer(scope, leases),
         redelivery_holders={
             node.name: holder_of(leases.get(objects.redelivery_lease(world_name, node.name))).node_id

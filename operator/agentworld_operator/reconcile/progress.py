@@ -16,7 +16,7 @@ from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.poll import fingerprint, has_drafts, poll_statuses, startups_of
 from agentworld_operator.reconcile.report import write_progress
-from agentworld_operator.resources.objects import by_name, sequencer_lease
+from agentworld_operator.resources.objects import by_name, leader_lease
 
 
 async def poll_world(context: Context, outcome: Outcome) -> Mapping[str, NodeStatus] | None:
@@ -53,7 +53,7 @@ async def publish_progress(context: Context, outcome: Outcome, statuses: Mapping
     # The renewals of the Lease cause no reconcile, and an old renewal time would be reported as a missing leader.
     world = facts.topology.world.metadata
     leases = await context.kube.find("Lease", world.namespace, labels={WORLD_LABEL: world.name})
-    cluster = dataclasses.replace(facts.cluster, sequencer_lease=by_name(leases).get(sequencer_lease(world.name)))
+    cluster = dataclasses.replace(facts.cluster, leader_lease=by_name(leases).get(leader_lease(world.name)))
     reached = max(facts.reached, head_height(statuses.values(), facts.directory))
     facts = dataclasses.replace(facts, statuses=statuses, cluster=cluster, reached=reached, now_ms=now_ms)
     has_throttled = await write_progress(context, facts)

@@ -108,7 +108,7 @@ def assemble_facts(
     return WorldFacts(
         topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
-        last_sequencer=scope.last_sequencer,
+        last_leader=scope.last_leader,
         limits=scope.context.last_limits(scope.snapshot.raw_world).for_spec(scope.world),
         # Adoption and genesis
         blocker=results.adoption.blocker,

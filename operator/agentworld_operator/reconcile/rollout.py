@@ -310,7 +310,7 @@ class _Rollout:
         return RolloutNode(
             name=node.name,
             outdated=self._cluster.pod(node.name).exists and node.name in self._outdated_pods and not node.leaving,
-            is_sequencer=self._cluster.sequencer.node_id == node.node_id,
+            is_leader=self._cluster.leader.node_id == node.node_id,
             problem=next(self._unready_reasons(node), ""),
             votes=self._can_vote(node),
             keep_reason=self._reason_to_keep(node),

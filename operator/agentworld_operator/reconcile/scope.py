@@ -82,10 +82,10 @@ class WorldScope:
         return int((self.stored_status.get("head") or {}).get("height") or 0)
 
     @property
-    def last_sequencer(self) -> LeaseHolder:
-        """The sequencer and its term according to the stored status."""
-        sequencer = self.stored_status.get("sequencer") or {}
-        return LeaseHolder(str(sequencer.get("holder") or ""), int(sequencer.get("term") or 0))
+    def last_leader(self) -> LeaseHolder:
+        """The leader and its term according to the stored status."""
+        leader = self.stored_status.get("sequencer") or {}
+        return LeaseHolder(str(leader.get("holder") or ""), int(leader.get("term") or 0))
 
     @property
     def was_initialized(self) -> bool:
@@ -93,9 +93,9 @@ class WorldScope:
         return was_initialized(self.applier, self.snapshot.raw_world)
 
     @property
-    def sequencer_lease(self) -> Object | None:
-        """The Lease of the sequencer (the leader that orders actions), or None if it does not exist."""
-        return self.applier.get_owned("Lease", objects.sequencer_lease(self.world.name))
+    def leader_lease(self) -> Object | None:
+        """The Lease of the leader, or None if it does not exist."""
+        return self.applier.get_owned("Lease", objects.leader_lease(self.world.name))
 
     # Facts that are stored with the genesis, because the status may be lost
 

@@ -1,4 +1,4 @@
-"""Move the sequencer role (the leader that orders actions) to another validator on request.
+"""Move the leader lease to another validator on request.
 
     kubectl annotate aw/aurora agentworld.dev/transfer-to=aurora-2
 
@@ -72,7 +72,7 @@ async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> Trans
     else:
         if transfer.waiting_for:
             return transfer
-        reason, message, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
+        reason, message, kind = reasons.LEADER_TRANSFERRED, transfer.done, NORMAL
     log.info("leadership transfer of %s to %s: %s", scope.world.name, requested, message)
     await post_world_event(scope, reason, message, kind=kind)
     await scope.applier.remove_annotation(raw_world, TRANSFER_TO)
@@ -80,9 +80,9 @@ async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> Trans
 
 
 async def _request_transfer(scope: WorldScope, nodes: NodeObservation, requested: str) -> TransferResult:
-    """Sign a transfer and send it to the current sequencer. Raise _Refused if it is impossible.
+    """Sign a transfer and send it to the current leader. Raise _Refused if it is impossible.
 
-    If the sequencer is unreachable, one other node is tried, which may know of a newer sequencer.
+    If the leader is unreachable, one other node is tried, which may know of a newer leader.
     """
     if scope.topology.party:
         raise _Refused("a shared world has no leader, because its members take turns proposing blocks")
@@ -91,7 +91,7 @@ async def _request_transfer(scope: WorldScope, nodes: NodeObservation, requested
         return TransferResult(waiting_for=f"waiting to transfer leadership to {target}: no node is responding")
     if find_member(directory, target) is None:
         raise _Refused(f"{target} is not a voting validator")
-    holder, term = holder_of(scope.sequencer_lease)
+    holder, term = holder_of(scope.leader_lease)
     if holder == target:
         return TransferResult(done=f"{target} is already the leader (term {term})")
     if find_member(directory, holder) is None:

@@ -235,12 +235,12 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
     The deletion covers Services, RBAC objects, Leases, PodDisruptionBudgets and NetworkPolicies. It spares the needed
     Leases, the objects in ``keep``, and the objects of validators that are still leaving.
 
-    If the sequencer's Lease was deleted, it is recreated with the last known term, so that terms never decrease.
+    If the leader's Lease was deleted, it is recreated with the last known term, so that terms never decrease.
     """
     applier, leaving = scope.applier, orphaned_pods(scope)
-    terms = [max(status.writer_term, status.head.term) for status in nodes.statuses.values()]
-    last_term = max([*terms, scope.last_sequencer.term])
-    had_lease = scope.sequencer_lease is not None
+    terms = [max(status.leader_term, status.head.term) for status in nodes.statuses.values()]
+    last_term = max([*terms, scope.last_leader.term])
+    had_lease = scope.leader_lease is not None
     leases = services.leases(scope.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
@@ -249,8 +249,8 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
     kept_names += [objects.validator_service(name) for name in leaving]
     for kind in _PRUNED_KINDS:
         await applier.prune(kind, [*kept_names, *(name for desired_kind, name in desired if desired_kind == kind)])
-    if last_term > 0 and not had_lease and scope.sequencer_lease is not None:
-        name = name_of(scope.sequencer_lease)
+    if last_term > 0 and not had_lease and scope.leader_lease is not None:
+        name = name_of(scope.leader_lease)
         message = (
             f"Lease {name} was deleted and has been recreated. A validator will acquire it with a term higher than"
             f" {last_term}"

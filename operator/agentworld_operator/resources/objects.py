@@ -337,8 +337,8 @@ def rekey_config(world: str) -> str:
     return f"{world}-renewal"
 
 
-def sequencer_lease(world: str) -> str:
-    """Return the name of the Lease that elects a World's sequencer, the validator that orders actions."""
+def leader_lease(world: str) -> str:
+    """Return the name of the Lease that elects a World's leader, the validator that orders actions."""
     return f"{world}-sequencer"
 
 

@@ -131,7 +131,7 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     if facts.next_step:
         yield false(reasons.INITIALIZED, reasons.WAITING_FOR_GENESIS, facts.next_step)
     if facts.transfer_wait:
-        yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer_wait)
+        yield true(reasons.PROGRESSING, reasons.LEADER_TRANSFER, facts.transfer_wait)
     for reason, message in _cluster_faults(facts):
         yield true(reasons.DEGRADED, reason, message)
     if facts.route_problems:

@@ -42,8 +42,8 @@ class WorldFacts(ObservedWorld):
     cluster: ClusterObservation
     stored_keys: Mapping[str, StoredKeys]
     """The generations of each MembershipKey, by name."""
-    last_sequencer: LeaseHolder
-    """The sequencer and its term according to the stored status."""
+    last_leader: LeaseHolder
+    """The leader and its term according to the stored status."""
     blocker: tuple[str, str] | None
     """The reason and message if adoption or restore keeps the operator from creating anything."""
     ignored_restore: str
@@ -68,7 +68,7 @@ class WorldFacts(ObservedWorld):
     unusable_references: tuple[str, ...] = ()
     """A message for an unusable CA bundle, and for each missing ConfigMap or Secret of a pod template."""
     transfer_wait: str
-    """The reason why a requested transfer of the sequencer's Lease has not finished, or an empty string."""
+    """The reason why a requested transfer of the leader's Lease has not finished, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]
     """The reason and message for each validator whose volume is nearly full or stuck."""
     agent_seed_problems: tuple[str, ...]
@@ -191,18 +191,18 @@ class WorldFacts(ObservedWorld):
         return next((status.head for status in self.statuses.values() if status.head.height == height), None)
 
     def find_lease_problem(self) -> tuple[str, str] | None:
-        """Return the reason and message if the sequencer's Lease was edited by hand or is abandoned, or else None."""
+        """Return the reason and message if the leader's Lease was edited by hand or is abandoned, or else None."""
         if self.directory is None or self.topology.party:
             return None
-        (holder, term), (last_holder, last_term) = self.cluster.sequencer, self.last_sequencer
+        (holder, term), (last_holder, last_term) = self.cluster.leader, self.last_leader
         # Include former members, because a validator that has just left may still hold the Lease for a moment.
         known_ids = [
             *(node.node_id for node in self.validators),
             *(member.member_id for member in self.directory.members),
         ]
-        name = names.sequencer_lease(self.topology.world.name)
+        name = names.leader_lease(self.topology.world.name)
         if holder and holder != last_holder and holder not in known_ids:
-            return reasons.UNKNOWN_WRITER, (
+            return reasons.UNKNOWN_LEADER, (
                 f"Lease {name} was edited manually: its holder {holder} is not a validator of this world. A"
                 " validator acquires the Lease after it expires. Until then no blocks are committed, but no data"
                 " is lost"
@@ -213,7 +213,7 @@ class WorldFacts(ObservedWorld):
                 " a lower term, and a validator acquires the Lease with a term higher than all previous terms"
             )
         if self._is_lease_abandoned(self.directory):
-            return reasons.NO_WRITER, (
+            return reasons.NO_LEADER, (
                 f"enough validators can vote, but none of them is renewing Lease {name}, so there is no leader and"
                 " no blocks can be committed. Check that the validators can reach the API server: see their logs"
                 " and the Helm value networkPolicy.apiServerPorts"
@@ -226,7 +226,7 @@ class WorldFacts(ObservedWorld):
         The nodes do not report this themselves, because an idle world has no blocks that would be late.
         """
         voters = [self.statuses[node.name] for node in self.validators if self.can_vote(node)]
-        renewed_ms = milliseconds_of(((self.cluster.sequencer_lease or {}).get("spec") or {}).get("renewTime"))
+        renewed_ms = milliseconds_of(((self.cluster.leader_lease or {}).get("spec") or {}).get("renewTime"))
         since_ms = max([renewed_ms, *(self.now_ms - status.uptime_ms for status in voters)])
         return (
             is_quorum(directory, [status.node_id for status in voters]) and self.now_ms - since_ms > LEASE_ABANDONED_MS

@@ -36,7 +36,7 @@ _BLOCKING_REASONS = (
     reasons.IMAGE_PULL_FAILED,
     reasons.NODE_CRASHING,
     reasons.VOLUME_STUCK,
-    reasons.NO_WRITER,
+    reasons.NO_LEADER,
     reasons.REMOVAL_REFUSED,
     reasons.CHANGE_REFUSED,
     reasons.DIRECTORY_REFUSED,

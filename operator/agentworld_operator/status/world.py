@@ -58,7 +58,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             # Keep the hash if the genesis is lost, because it is needed to verify a recovered one.
             "genesisHash": facts.genesis_hash or before.get("genesisHash"),
             "head": _head_status(facts, before.get("head") or {}),
-            "sequencer": _sequencer_status(facts),
+            "sequencer": _leader_status(facts),
             "validators": _validator_counts(facts),
             "card": facts.card,
             "parties": _party_rows(facts, before.get("parties") or []),
@@ -192,16 +192,16 @@ def _head_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, A
     )
 
 
-def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
+def _leader_status(facts: WorldFacts) -> dict[str, Any]:
     if facts.topology.party:
         return {}
-    holder, term = facts.cluster.sequencer
+    holder, term = facts.cluster.leader
     problem = facts.find_lease_problem()
     return {
         # A holder that is not a validator can only come from a manual edit, and produces no blocks.
-        "holder": "" if problem is not None and problem[0] == reasons.UNKNOWN_WRITER else holder,
+        "holder": "" if problem is not None and problem[0] == reasons.UNKNOWN_LEADER else holder,
         "term": term,
-        "lease": objects.sequencer_lease(facts.topology.world.name),
+        "lease": objects.leader_lease(facts.topology.world.name),
     }
 
 

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS
 from tests.integration.blackbox.history import Block, History, Read, Trouble, Usage
 
 CHECKS = {
@@ -185,14 +185,14 @@ def _chain(ledger: Sequence[Block]) -> Iterator[Violation]:
     for height, block in enumerate(ledger, 1):
         if block.height != height:
             yield Violation("LINK", f"height {block.height} stands in the place of {height}")
-        if block.attempt < SEQUENCER_ATTEMPTS and holders.setdefault(block.term, block.proposer) != block.proposer:
+        if block.attempt < LEADER_ATTEMPTS and holders.setdefault(block.term, block.proposer) != block.proposer:
             yield Violation("STALE", f"height {height}: {block.proposer} in the term of {holders[block.term]}")
     for parent, block in itertools.pairwise(ledger):
         if block.parent_hash != parent.block_hash:
             yield Violation("LINK", f"height {block.height} names another parent")
         if block.term < parent.term:
             yield Violation("STALE", f"height {block.height}: term {block.term} after {parent.term}")
-        if block.term == parent.term and block.attempt < SEQUENCER_ATTEMPTS <= parent.attempt:
+        if block.term == parent.term and block.attempt < LEADER_ATTEMPTS <= parent.attempt:
             yield Violation("STALE", f"height {block.height}: {block.proposer} after others had proposed in its term")
 
 

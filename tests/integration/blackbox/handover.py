@@ -1,4 +1,4 @@
-"""Measure the downtime when the sequencer is transferred, stopped or killed under load."""
+"""Measure the downtime when the leader is transferred, stopped or killed under load."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Say = Callable[[str], None]
 
 @dataclass
 class Measured:
-    """The measured downtimes, in seconds, of one way to replace the sequencer.
+    """The measured downtimes, in seconds, of one way to replace the leader.
 
     ``seconds`` has fewer than ``planned`` entries if the run's time was up. ``goal`` is the limit for the 99th
     percentile.
@@ -44,7 +44,7 @@ class Measured:
 
 
 async def run(world: Running, *, count: int, until_time: float, lease: LeaseConfig, say: Say) -> list[Measured]:
-    """Replace the sequencer `count` times each by transfer, by SIGTERM and by SIGKILL, or until `until_time`."""
+    """Replace the leader `count` times each by transfer, by SIGTERM and by SIGKILL, or until `until_time`."""
     ways = {
         "transfer": (transfer, PLANNED_GOAL_SECONDS),
         "SIGTERM": (stop, PLANNED_GOAL_SECONDS),
@@ -68,15 +68,15 @@ async def transfer(world: Running, number: int, say: Say) -> float:
     It runs ``agentworld leader transfer`` in a subprocess, as an administrator would. The startup time of that process
     is not counted, because blocks are still committed during it.
     """
-    writer, term, height = await _writer(world)
-    names = [name for name in world.cluster.nodes if name != writer]
+    leader, term, height = await _leader(world)
+    names = [name for name in world.cluster.nodes if name != leader]
     target, gateway = names[number % len(names)], names[(number + 1) % len(names)]
     began = time.monotonic()
     await _transfer_by_command(world, target=target, gateway=gateway)
     asked = time.monotonic() - began
     first = await _first_after(world, term, height)
     took = first.ended - last_before(world.history.follows, first, height).ended
-    say(f"transfer {number}: {writer} to {target}, the command {asked:.2f} s, {took:.2f} s without a block")
+    say(f"transfer {number}: {leader} to {target}, the command {asked:.2f} s, {took:.2f} s without a block")
     await world.flows()
     return took
 
@@ -92,7 +92,7 @@ async def _transfer_by_command(world: Running, *, target: str, gateway: str) -> 
 
 
 async def stop(world: Running, number: int, say: Say) -> float:
-    """Stop the sequencer with SIGTERM. Return the seconds until the first block of a later term.
+    """Stop the leader with SIGTERM. Return the seconds until the first block of a later term.
 
     A violation is recorded if the process does not exit, or exits with a nonzero status.
     """
@@ -100,46 +100,46 @@ async def stop(world: Running, number: int, say: Say) -> float:
 
 
 async def crash(world: Running, number: int, say: Say) -> float:
-    """Kill the sequencer with SIGKILL. Return the seconds until the first block of a later term."""
+    """Kill the leader with SIGKILL. Return the seconds until the first block of a later term."""
     return await _signal_and_restart(world, number, "crash", signal.SIGKILL, say)
 
 
 async def _signal_and_restart(world: Running, number: int, kind: str, by: signal.Signals, say: Say) -> float:
-    """Signal the sequencer and restart it. Return the seconds from the signal to the first block of a later term."""
-    writer, term, height = await _writer(world)
-    node = world.cluster[writer]
+    """Signal the leader and restart it. Return the seconds from the signal to the first block of a later term."""
+    leader, term, height = await _leader(world)
+    node = world.cluster[leader]
     began = time.monotonic()
     node.signal(by)
     took = (await _first_after(world, term, height)).ended - began
     try:
         status = await node.ended(seconds=STOP_SECONDS)
     except subprocess.TimeoutExpired:
-        world.history.noted.append(("EXIT", f"{writer} does not end within {STOP_SECONDS:g} s of {by.name}"))
+        world.history.noted.append(("EXIT", f"{leader} does not end within {STOP_SECONDS:g} s of {by.name}"))
         await node.kill()
     else:
         if by is signal.SIGTERM and status != 0:
-            world.history.noted.append(("EXIT", f"{writer} ends with status {status} after SIGTERM, see its log"))
+            world.history.noted.append(("EXIT", f"{leader} ends with status {status} after SIGTERM, see its log"))
     ended = time.monotonic()
-    world.history.troubles.append(Trouble(kind=kind, nodes=(writer,), began=began, healed=ended))
+    world.history.troubles.append(Trouble(kind=kind, nodes=(leader,), began=began, healed=ended))
     node.start()
     if await world.all_ready(seconds=START_SECONDS) is None:
-        world.history.noted.append(("UNREADY", f"{START_SECONDS:g} s after the {kind} of {writer}"))
+        world.history.noted.append(("UNREADY", f"{START_SECONDS:g} s after the {kind} of {leader}"))
     ready = time.monotonic() - began
     times = f"{took:.2f} s to the next block, ended within {ended - began:.1f} s, all ready after {ready:.1f} s"
-    say(f"{kind} {number}: {writer}, {times}")
+    say(f"{kind} {number}: {leader}, {times}")
     await world.flows()
     return took
 
 
-async def _writer(world: Running) -> tuple[str, int, int]:
-    """Return the current sequencer, its term, and the highest height that a follower has seen.
+async def _leader(world: Running) -> tuple[str, int, int]:
+    """Return the current leader, its term, and the highest height that a follower has seen.
 
-    The term is at least that of the newest block. Otherwise we might stop a former sequencer, or mistake an earlier
+    The term is at least that of the newest block. Otherwise we might stop a former leader, or mistake an earlier
     handover for the one that we measure.
     """
     newest = max((blocks[-1] for blocks in world.history.follows.values() if blocks), key=lambda read: read.height)
-    writer, term = await world.cluster.writer(over=newest.term - 1)
-    return writer, term, newest.height
+    leader, term = await world.cluster.leader(over=newest.term - 1)
+    return leader, term, newest.height
 
 
 async def _first_after(world: Running, term: int, height: int) -> Read:

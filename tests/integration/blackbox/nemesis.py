@@ -18,8 +18,8 @@ from tests.wan.network import Shape
 
 HOUR = 3600
 START_SECONDS = 300.0
-WRITER = "writer"
-"""Placeholder for the name of the node that is the sequencer when the fault is injected."""
+LEADER = "writer"
+"""Placeholder for the name of the node that is the leader when the fault is injected."""
 
 KINDS = {
     "kill": "SIGKILL, and a start again",
@@ -95,7 +95,7 @@ class Fault:
 
 def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
     """Draw the targets, duration and magnitude of a fault of this kind from `rng`."""
-    one = WRITER if rng.random() < 0.5 else rng.choice(names)
+    one = LEADER if rng.random() < 0.5 else rng.choice(names)
     many = tuple(rng.sample(list(names), len(names)))
     seconds = round(rng.uniform(*SPANS.get(kind, SPAN)), 1)
     nodes = {
@@ -116,7 +116,7 @@ def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
         "clock": rng.choice((HOUR, -HOUR, 30, -30)),
     }.get(kind, 0)
     if kind == "starve":
-        nodes = many if rng.random() < 0.7 else (WRITER,)
+        nodes = many if rng.random() < 0.7 else (LEADER,)
         amount = rng.choice(MILLICORES)
     if kind == "distant":
         return Fault(kind=kind, nodes=rng.choice((many, nodes)), seconds=seconds, links=rng.choice(DISTANT_LINKS))
@@ -156,9 +156,9 @@ class Nemesis:
         """Return whether a fault has killed or stopped this node and is not healed yet."""
         return name in self._restart
 
-    def targets(self, fault: Fault, writer: str) -> tuple[str, ...]:
+    def targets(self, fault: Fault, leader: str) -> tuple[str, ...]:
         """Return the names of the fault's targets, with WRITER replaced by `writer`."""
-        return tuple(dict.fromkeys(writer if name == WRITER else name for name in fault.nodes))
+        return tuple(dict.fromkeys(leader if name == LEADER else name for name in fault.nodes))
 
     async def inject(self, fault: Fault, names: Sequence[str]) -> None:
         """Inject the fault into the named machines."""

@@ -18,7 +18,7 @@ from tests.integration.blackbox.overload import Overload
 from tests.integration.blackbox.world import Running
 from tests.waiting import until
 
-WRITER_SECONDS = 2.0
+LEADER_SECONDS = 2.0
 SLOW_SECONDS = 5.0
 
 
@@ -58,10 +58,10 @@ class Storm:
         for fault in faults:
             await self._overload.start(fault)
         injected_at = time.monotonic()
-        writer = await self._writer()
+        leader = await self._leader()
         targets: dict[str, None] = {}
         for fault in faults:
-            names = self._nemesis.targets(fault, writer)
+            names = self._nemesis.targets(fault, leader)
             targets |= dict.fromkeys(names)
             await self._nemesis.inject(fault, names)
         if [fault.kind for fault in faults] in (["disk"], ["disks"]):
@@ -91,13 +91,13 @@ class Storm:
         quiet = f"longest silence {silence(self.world, trouble):.1f} s"
         if kind in OVERLOAD_KINDS:
             quiet += f", at most {longest_block_gap(history, trouble):.1f} s between blocks"
-        self.say(f"{'; '.join(map(str, faults))} (writer {writer}): {quiet}, {outcome}")
+        self.say(f"{'; '.join(map(str, faults))} (leader {leader}): {quiet}, {outcome}")
 
-    async def _writer(self) -> str:
-        """Return the sequencer that most nodes report, or the first node if there is no timely answer."""
+    async def _leader(self) -> str:
+        """Return the leader that most nodes report, or the first node if there is no timely answer."""
         with contextlib.suppress(TimeoutError, AssertionError):
-            async with asyncio.timeout(WRITER_SECONDS):
-                return (await self.world.cluster.writer())[0]
+            async with asyncio.timeout(LEADER_SECONDS):
+                return (await self.world.cluster.leader())[0]
         return next(iter(self.world.cluster.nodes))
 
     async def _expect_disk_full(self, names: Sequence[str]) -> None:

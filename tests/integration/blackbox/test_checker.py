@@ -264,7 +264,7 @@ def test_valid_history_has_no_violations() -> None:
     assert check_history(valid_history(), patience=PATIENCE) == []
 
 
-def test_other_validators_may_propose_after_the_sequencers_attempts() -> None:
+def test_other_validators_may_propose_after_the_leaders_attempts() -> None:
     history = valid_history()
     for height, proposer in ((12, "v1"), (13, "v3"), (14, "v0")):
         everywhere(history, height, proposer=proposer, attempt=3)

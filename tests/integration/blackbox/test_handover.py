@@ -26,7 +26,7 @@ def seen(node: str, height: int, at: float, term: int = 1) -> Read:
 
 
 class StubNode:
-    """A sequencer that hands over when signaled. It exits with `status`, or hangs until killed if that is None."""
+    """A leader that hands over when signaled. It exits with `status`, or hangs until killed if that is None."""
 
     def __init__(self, world: StubWorld, status: int | None):
         self.world = world
@@ -50,7 +50,7 @@ class StubNode:
 
 
 class StubWorld:
-    """A stand-in for a running world, with followers' blocks and a sequencer that can be signaled."""
+    """A stand-in for a running world, with followers' blocks and a leader that can be signaled."""
 
     def __init__(self, status: int | None = 0):
         self.history = History(follows={name: [seen(name, 1, time.monotonic())] for name in NAMES})
@@ -63,8 +63,8 @@ class StubWorld:
         assert name == "v0"
         return self.node
 
-    async def writer(self, *, over: int) -> tuple[str, int]:
-        assert over == self.term - 1, "a writer of a term that is over will not do"
+    async def leader(self, *, over: int) -> tuple[str, int]:
+        assert over == self.term - 1, "a leader of a term that is over will not do"
         return "v0", self.term
 
     def next_term(self, *, late: float) -> None:

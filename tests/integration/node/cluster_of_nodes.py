@@ -176,10 +176,10 @@ class Cluster:
         for name in names or tuple(self.nodes):
             await until(self.nodes[name].is_ready, f"{name} is ready")
 
-    async def writer(self, *, other_than: str = "", over: int = 0) -> tuple[str, int]:
-        """Wait until a majority of the running nodes reports the same sequencer, and return its id and term.
+    async def leader(self, *, other_than: str = "", over: int = 0) -> tuple[str, int]:
+        """Wait until a majority of the running nodes reports the same leader, and return its id and term.
 
-        The sequencer must differ from `other_than`, and its term must be greater than `over`.
+        The leader must differ from `other_than`, and its term must be greater than `over`.
         """
 
         async def look() -> tuple[str, int] | None:

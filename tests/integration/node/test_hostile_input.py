@@ -132,7 +132,7 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
 async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
-        await world.writer()
+        await world.leader()
         votes = [
             sign(
                 draft_vote(

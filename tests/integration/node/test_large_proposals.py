@@ -52,27 +52,27 @@ async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and
     load = Load()
     async with cluster(Material(tmp_path, parameters=LARGE, lease=PATIENT_LEASE)) as world:
         await world.start()
-        writer, _ = await world.writer()
-        await world.commit(writer, load.first())
-        await world.commit(writer, load.next())
-        others = [world[name] for name in VALIDATORS if name != writer]
+        leader, _ = await world.leader()
+        await world.commit(leader, load.first())
+        await world.commit(leader, load.next())
+        others = [world[name] for name in VALIDATORS if name != leader]
         await world.same_head()
         # Three of four validators are a quorum. The fourth may lag and fetch the whole block instead of its batch.
         assert sum([await node.metric(FETCHED) >= 1 for node in world.nodes.values()]) >= 2
 
-        under_way = asyncio.create_task(world.commit(writer, load.next()))
+        under_way = asyncio.create_task(world.commit(leader, load.next()))
         await others[0].kill()
         await under_way
-        await world.commit(writer, load.next())
+        await world.commit(leader, load.next())
         others[0].start()
         await world.ready(others[0].name)
         await world.same_head()
 
         async def fetches_again() -> bool:
-            await world.commit(writer, load.next())
+            await world.commit(leader, load.next())
             return await others[0].metric(FETCHED) > 0
 
-        await world.commit(writer, load.next())
+        await world.commit(leader, load.next())
         await until(fetches_again, "who was started again fetches batches again, unless it is late")
         head = await world.same_head()
 

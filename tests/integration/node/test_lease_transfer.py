@@ -1,4 +1,4 @@
-"""Repeated transfers of the sequencer lease between node processes under load."""
+"""Repeated transfers of the leader lease between node processes under load."""
 
 from __future__ import annotations
 
@@ -72,18 +72,18 @@ async def test_transfers_under_load_lose_and_duplicate_no_action(tmp_path: Path,
         watching = asyncio.create_task(flow.watch())
         acting = [asyncio.create_task(flow.act(agent)) for agent in agents]
         took: list[float] = []
-        writer, term = await world.writer()
+        leader, term = await world.leader()
         await until(lambda: flow.arrivals, "blocks are watched")
         # On a busy machine a transfer to a slow target is refused. The client retries while the request is valid.
         async with world["g0"].client(patience=30) as client:
             for number in range(transfers):
                 await flow.goes_on()
-                target = [name for name in VALIDATORS if name != writer][number % 3]
+                target = [name for name in VALIDATORS if name != leader][number % 3]
                 began = time.monotonic()
                 done: dict[str, Any] = await client.transfer_writer(transfer_request(target, term))
                 took.append(1000 * (time.monotonic() - began))
                 assert done == {"holder_id": target, "term": term + 1}
-                writer, term = target, term + 1
+                leader, term = target, term + 1
         await until(lambda: flow.arrivals[-1][1] == term, "the last writer has written")
         flow.ended.set()
         await asyncio.gather(*acting)
@@ -112,8 +112,8 @@ async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path
         await world.start()
         agents, actions = registrations(1)
         await world.commit("g0", actions)
-        writer, term = await world.writer()
-        target = next(name for name in VALIDATORS if name != writer)
+        leader, term = await world.leader()
+        target = next(name for name in VALIDATORS if name != leader)
         key = tmp_path / "gov.pem"
         save(signer("gov"), key)
         world[target].signal(signal.SIGSTOP)
@@ -123,8 +123,8 @@ async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path
         await world.commit("g0", [agents[0].act("agent.move", {"to": [1, now_ms() % 100]})])
         world[target].signal(signal.SIGCONT)
         await world.ready(target)
-        _, later = await world.writer()
-        # Either the sequencer kept the lease because it could not reach the target, or another validator took it after
+        _, later = await world.leader()
+        # Either the leader kept the lease because it could not reach the target, or another validator took it after
         # it expired. An overloaded machine may cost one more term.
         assert later - term <= 3
         await check_history(world, *world.nodes)

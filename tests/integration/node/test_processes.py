@@ -18,7 +18,7 @@ from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_
 from tests.waiting import until
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=500)
-"""A lease that never expires during a test, so that the sequencer can change only by a handover."""
+"""A lease that never expires during a test, so that the leader can change only by a handover."""
 
 
 async def all_blocks(client: GatewayClient) -> list[BlockBundle]:
@@ -43,44 +43,44 @@ async def check_history(world: Cluster, *names: str) -> None:
     assert all(len(seen) == 1 for seen in hashes.values())
 
 
-async def test_killed_sequencer_is_replaced_and_rejoins_as_a_follower(tmp_path: Path) -> None:
+async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, others=("g0",))) as world:
         await world.start()
         agents, actions = registrations(200)
         await world.commit("g0", actions)
-        writer, term = await world.writer()
+        leader, term = await world.leader()
         code, out, err = await run_cli("verify", "--replay", "--gateway", world["g0"].url, "--output", "json")
         assert code == 0, err
         head = await world.same_head()
         assert as_json(out)["state_root"] == head["state_root"]
 
-        await world[writer].kill()
+        await world[leader].kill()
         killed = time.monotonic()
         await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 1]})])
         print(f"next block {time.monotonic() - killed:.1f} s after SIGKILL of the writer, lease 3 s")
-        _, new_term = await world.writer(other_than=writer)
+        _, new_term = await world.leader(other_than=leader)
         assert new_term > term
 
         for number in range(10):
             await world.commit("g0", [agents[1].act("agent.move", {"to": [number, 2]})])
-        await world.start(writer)
+        await world.start(leader)
         head = await world.same_head()
         assert head["term"] >= new_term
-        await world.commit(writer, [agents[2].act("agent.move", {"to": [3, 3]})])
+        await world.commit(leader, [agents[2].act("agent.move", {"to": [3, 3]})])
         await check_history(world, *world.nodes)
 
 
-async def test_sequencer_hands_over_its_lease_on_sigterm(tmp_path: Path) -> None:
+async def test_leader_hands_over_its_lease_on_sigterm(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, lease=PATIENT_LEASE)) as world:
         await world.start()
         agents, actions = registrations(3)
         await world.commit("v0", actions)
-        writer, _ = await world.writer()
-        assert await world[writer].stop() == 0
-        other = next(name for name in world.nodes if name != writer)
+        leader, _ = await world.leader()
+        assert await world[leader].stop() == 0
+        other = next(name for name in world.nodes if name != leader)
         await world.commit(other, [agents[0].act("agent.move", {"to": [1, 1]})])
-        await world.writer(other_than=writer)
-        assert "Traceback" not in world[writer].log.read_text()
+        await world.leader(other_than=leader)
+        assert "Traceback" not in world[leader].log.read_text()
 
 
 async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Path) -> None:
@@ -108,31 +108,31 @@ async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Pat
 
 
 @pytest.mark.long
-async def test_sequencer_frozen_past_its_lease_causes_no_fork_when_it_wakes(tmp_path: Path) -> None:
+async def test_leader_frozen_past_its_lease_causes_no_fork_when_it_wakes(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         agents, actions = registrations(4)
         await world.commit("v0", actions)
         await world.same_head()
-        writer, term = await world.writer()
-        others = [name for name in world.nodes if name != writer]
-        # Give the sequencer a pending action, so that it has work to do when it wakes up.
-        async with world[writer].client() as client:
-            world[writer].signal(signal.SIGSTOP)
+        leader, term = await world.leader()
+        others = [name for name in world.nodes if name != leader]
+        # Give the leader a pending action, so that it has work to do when it wakes up.
+        async with world[leader].client() as client:
+            world[leader].signal(signal.SIGSTOP)
             frozen_at = time.monotonic()
             late = asyncio.create_task(client.submit([agents[0].act("agent.move", {"to": [9, 9]})]))
             for number in range(5):
                 await world.commit(others[0], [agents[1].act("agent.move", {"to": [number, 1]})])
-            _, new_term = await world.writer(other_than=writer, over=term)
+            _, new_term = await world.leader(other_than=leader, over=term)
             # Keep it frozen for twice the lease duration, however fast the takeover was.
             await asyncio.sleep(max(0.0, frozen_at + 2 * QUICK_LEASE.duration_ms / 1000 - time.monotonic()))
-            world[writer].signal(signal.SIGCONT)
+            world[leader].signal(signal.SIGCONT)
             await late
-            await world.commit(writer, [agents[2].act("agent.move", {"to": [7, 7]})])
+            await world.commit(leader, [agents[2].act("agent.move", {"to": [7, 7]})])
         await world.same_head()
 
         async def knows_better() -> bool:
-            status = await world[writer].status()
+            status = await world[leader].status()
             return status is not None and status["writer"]["term"] >= new_term
 
         await until(knows_better, "it has seen the new term")

@@ -12,7 +12,7 @@ from mcp import Client
 from typer.testing import CliRunner
 
 from agentworld.world import World
-from agentworld_cli import owner_access as pod_access
+from agentworld_cli import owner_access
 from agentworld_cli.app import app
 from agentworld_client.access.credentials import internal_credentials, set_endpoint_finder
 from agentworld_client.agent import connect
@@ -166,9 +166,9 @@ async def test_a_model_learns_that_the_server_lacks_a_role(node, ca_file):
 
 
 async def test_a_command_in_a_pod_uses_the_internal_port(node, monkeypatch):
-    assert str(pod_access.POD_ACCESS_FILE.parent) == ACCESS_DIR
-    monkeypatch.setattr(pod_access, "POD_ACCESS_FILE", node.access_file)
-    monkeypatch.setattr(pod_access, "INTERNAL_PORT", node.internal_port)
+    assert str(owner_access.POD_ACCESS_FILE.parent) == ACCESS_DIR
+    monkeypatch.setattr(owner_access, "POD_ACCESS_FILE", node.access_file)
+    monkeypatch.setattr(owner_access, "INTERNAL_PORT", node.internal_port)
     result = await agentworld("network", "peers")
     assert "v0 has no peers" in result.stdout, result.output
 

@@ -59,7 +59,7 @@ class Load:
         """Make a validator the leader, and wait until it has committed a block that is too large to gossip whole."""
 
         async def try_once() -> bool:
-            holder, term = await self.world.writer()
+            holder, term = await self.world.leader()
             async with self.world["g0"].client() as client:
                 if holder != leader:
                     await client.transfer_writer(transfer_request(leader, term))

@@ -65,7 +65,7 @@ class Alerting:
         self._leases: dict[str, LeaseService] = {}
 
     def store_at(self, path: Path) -> LeaseService:
-        """Return the simulated store for a lease file: a node's redelivery lease, or else the sequencer lease."""
+        """Return the simulated store for a lease file: a node's redelivery lease, or else the leader lease."""
         name = path.name
         if not name.startswith(NODE_SETTINGS.replay_lease):
             return self._world.lease

@@ -30,7 +30,7 @@ from agentworld_core.membership.parties import voting_config
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation
 from agentworld_core.ordering import mempool
 from agentworld_core.ordering.gap_clock import Transit
-from agentworld_core.ordering.lease import Writer, WriterTransfer
+from agentworld_core.ordering.lease import Leader, WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world.kernel import StepRun
 from agentworld_core.world.state import AgentRecord, NonceWindow
@@ -335,10 +335,10 @@ def adopt_unannounced(patch: pytest.MonkeyPatch) -> None:
 
 
 def promise_transfers(patch: pytest.MonkeyPatch) -> None:
-    """Report a sequencer transfer as complete without writing the lease."""
+    """Report a leader transfer as complete without writing the lease."""
 
-    async def hand_over(_self: Handover, request: WriterTransfer, _lease: Any) -> Writer:
-        return Writer(request.target_id, request.term + 1)
+    async def hand_over(_self: Handover, request: WriterTransfer, _lease: Any) -> Leader:
+        return Leader(request.target_id, request.term + 1)
 
     patch.setattr(Handover, "_hand_over", hand_over)
 

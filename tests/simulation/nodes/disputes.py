@@ -120,7 +120,7 @@ class DisputeWorld(World):
 
     def validators(self) -> list[str]:
         """Return the validators, starting with the leader."""
-        leader = self.node("g0").writer()[0]
+        leader = self.node("g0").leader()[0]
         return sorted(self.material.validators, key=lambda name: name != leader)
 
     async def create_moves(self, columns: Sequence[int]) -> list[ActionEnvelope]:

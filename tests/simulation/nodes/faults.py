@@ -25,11 +25,11 @@ Fault = Callable[["World", random.Random], Coroutine[Any, Any, None]]
 
 
 def choose_machines(world: World, rng: random.Random) -> list[Machine]:
-    """Choose the machines that a fault affects: usually one, sometimes the sequencer's, sometimes several."""
+    """Choose the machines that a fault affects: usually one, sometimes the leader's, sometimes several."""
     machines = list(world.machines.values())
     if rng.random() < 0.3:
         writing = [
-            machine for machine in machines if machine.node is not None and machine.node.writer()[0] == machine.name
+            machine for machine in machines if machine.node is not None and machine.node.leader()[0] == machine.name
         ]
         if writing:
             return writing[:1]

@@ -1,4 +1,4 @@
-"""Simulated administrators who transfer the sequencer lease and change members, weights and keys under faults."""
+"""Simulated administrators who transfer the leader lease and change members, weights and keys under faults."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import key_entry, with_keys
 from agentworld_core.messages import Directory
-from agentworld_core.ordering.lease import Writer, WriterTransfer
+from agentworld_core.ordering.lease import Leader, WriterTransfer
 from agentworld_core.signing import add_signature
 from tests.unit.core.membership.worlds import with_member, without_member
 from tests.unit.node.material import WORLD, member, next_epoch, now_ms, revocation, signer
@@ -50,17 +50,17 @@ class Governance:
 
     async def _transfer(self, machine: Machine) -> None:
         target = self.rng.choice([item.member_id for item in self._latest(machine).members])
-        writer = await machine.ask(lambda node: node.handover.writer(), seconds=ANSWER_SECONDS)
-        request = WriterTransfer(WORLD, target, writer.term, now_ms() + TRANSFER_LIFETIME_MS, ())
+        leader = await machine.ask(lambda node: node.handover.leader(), seconds=ANSWER_SECONDS)
+        request = WriterTransfer(WORLD, target, leader.term, now_ms() + TRANSFER_LIFETIME_MS, ())
         request = add_signature(request, signer("gov"))
         self.world.note("people", "want", f"{target} to write, asking {machine.name}")
-        answer: Writer = await machine.ask(lambda node: node.handover.transfer(request), seconds=ANSWER_SECONDS)
+        answer: Leader = await machine.ask(lambda node: node.handover.transfer(request), seconds=ANSWER_SECONDS)
         self.world.note("people", "are told", f"{answer.holder_id} writes in term {answer.term}")
         if (answer.term, answer.holder_id) not in self.world.lease.granted:
             self.world.fail(
                 "TRANSFER", f"{answer.holder_id} is said to write in term {answer.term}, and was never granted it"
             )
-        if writer.holder_id != target:
+        if leader.holder_id != target:
             self.world.reach("handed over")
 
     async def _weight(self, machine: Machine) -> None:

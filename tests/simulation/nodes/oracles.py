@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import offender_of
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import Execution
@@ -106,7 +106,7 @@ class Ballots:
     def propose(self, proposal: Proposal) -> None:
         """Check a proposal. Only the node that was granted a term's lease may propose its first attempts."""
         proposer, term = proposal.proposer_id, proposal.term
-        is_for_the_holder = proposal.attempt < SEQUENCER_ATTEMPTS and not self._world.scenario.leaseless
+        is_for_the_holder = proposal.attempt < LEADER_ATTEMPTS and not self._world.scenario.leaseless
         if is_for_the_holder and (term, proposer) not in self._world.lease.granted:
             self._world.fail("HOLDER", f"{proposer} proposes in term {term}, which was never granted to it")
         slot = (proposer, proposal.height, term, proposal.attempt)

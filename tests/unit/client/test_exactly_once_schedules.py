@@ -61,11 +61,11 @@ class World:
             if self.chance.random() < 0.5 and self.refusal(receiver, action) is None:
                 receiver.pool[action.action_id] = action
 
-    def commit(self, writer: Node) -> None:
-        if writer.height < len(self.used) - 1 or not writer.pool or self.chance.random() < 0.5:
+    def commit(self, leader: Node) -> None:
+        if leader.height < len(self.used) - 1 or not leader.pool or self.chance.random() < 0.5:
             return
         used = self.used[-1]
-        for action in sorted(writer.pool.values(), key=lambda one: one.nonce)[: self.chance.choice((1, 3, 99))]:
+        for action in sorted(leader.pool.values(), key=lambda one: one.nonce)[: self.chance.choice((1, 3, 99))]:
             used = used.use(action.nonce)
             self.heights[action.action_id] = len(self.used)
             self.taken[action.payload_cbor] += 1

@@ -53,7 +53,7 @@ PLAN = MembershipPlan(
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 STARTING = ProgressVerdict(state="Starting", message="this node is starting")
 EMPTY = {"head": Head(), "sync_state": "lagging"}
-STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer lease", stalled=True)
+STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the leader lease", stalled=True)
 
 
 def situation(

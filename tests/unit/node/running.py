@@ -94,8 +94,8 @@ class MemoryWorld:
             node.node.stop()
         await asyncio.gather(*(node.task for node in running), return_exceptions=True)
 
-    def writer(self) -> str | None:
-        """Return the name of the node that holds the sequencer lease, or None if no node does."""
+    def leader(self) -> str | None:
+        """Return the name of the node that holds the leader lease, or None if no node does."""
         return next(
             (name for name, running in self.nodes.items() if running.node.lease and running.node.lease.is_held), None
         )

@@ -201,7 +201,7 @@ async def test_a_node_learns_of_a_new_leader_sooner_than_by_polling(world: Memor
         record = await store.write(LeaseWrite(holder="v0", term=term, duration_ms=15_000, expected_version=version))
         version = record.version
         await asyncio.sleep(1)
-        assert gateway.node.writer() == ("v0", term)
+        assert gateway.node.leader() == ("v0", term)
 
 
 # Actions

@@ -304,8 +304,8 @@ async def test_module_is_activated_and_upgraded_under_load(tmp_path: Path) -> No
         await world.nodes["v1"].stop()
         await world.start("v1")
         assert counted(world.nodes["v1"]) == str(before + 10).encode()
-        await eventually(world.writer, what="a writer")
-        broken = "v2" if world.writer() == "v3" else "v3"
+        await eventually(world.leader, what="a leader")
+        broken = "v2" if world.leader() == "v3" else "v3"
         sandboxes[broken].programs = dict.fromkeys(sandboxes[broken].programs, faulty)
         await world.commit("v0", [trader.act("trade.offer", {})])
         await eventually(world.nodes[broken].task.done)

@@ -14,7 +14,7 @@ from tests.waiting import eventually
 @pytest.mark.slow
 async def test_four_validators_and_a_gateway_commit_and_agree(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
-        await eventually(world.writer, what="a writer")
+        await eventually(world.leader, what="a leader")
         _, actions = registrations(40)
         receipts = await world.commit("g0", actions)
         await world.height(max(receipt["height"] for receipt in receipts))

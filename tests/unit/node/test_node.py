@@ -216,11 +216,11 @@ class TestShutdown:
         monkeypatch.undo()
 
     @pytest.mark.slow
-    async def test_sequencer_with_a_failed_disk_releases_the_lease_immediately(
+    async def test_leader_with_a_failed_disk_releases_the_lease_immediately(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         async with memory_world(Material(tmp_path)) as world:
-            name = await eventually(world.writer, what="a writer")
+            name = await eventually(world.leader, what="a leader")
             broken = world.nodes[name]
             broken.node.ledger.fail(StorageFailed("the disk is gone"))
             with pytest.raises(StorageFailed):
@@ -228,7 +228,7 @@ class TestShutdown:
             record = await FileLeaseStore(tmp_path / "lease.json").read()
             assert record is not None
             assert record.holder != name
-            await eventually(lambda: world.writer() not in (None, name), what="another writer")
+            await eventually(lambda: world.leader() not in (None, name), what="another leader")
             other = next(one for one in world.nodes if one != name)
             await world.commit(other, registrations(3)[1])
 
@@ -244,12 +244,12 @@ class TestShutdown:
 
     async def test_clean_shutdown_hands_over_the_lease(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
-            name = await eventually(world.writer, what="a writer")
+            name = await eventually(world.leader, what="a leader")
             await world.nodes[name].stop()
             record = await FileLeaseStore(tmp_path / "lease.json").read()
             assert record is not None
             assert record.holder != name
-            await eventually(lambda: world.writer() not in (None, name), what="another writer")
+            await eventually(lambda: world.leader() not in (None, name), what="another leader")
 
     async def test_shutdown_completes_while_the_disk_is_full(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
@@ -288,7 +288,7 @@ class TestIdle:
         monkeypatch.setattr("agentworld_node.sync.signed_set.RECONCILE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.node.RELOAD_INTERVAL_SECONDS", 0.02)
         async with memory_world(Material(tmp_path)) as world:
-            await eventually(world.writer, what="a writer")
+            await eventually(world.leader, what="a leader")
             await world.commit("v0", registrations(2)[1])
             await world.height(1)
             head = world.nodes["v0"].height

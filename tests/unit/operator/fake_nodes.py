@@ -39,7 +39,7 @@ from agentworld_core.membership.directory import check_next_directory, directory
 from agentworld_core.membership.directory_chain import collect_omitted
 from agentworld_core.membership.revocation import check_revocation, select_recent, set_hash
 from agentworld_core.messages import Directory, Equivocation, Genesis, Revocation, Revocations
-from agentworld_core.ordering.lease import Writer, WriterTransfer, check_term, check_transfer
+from agentworld_core.ordering.lease import Leader, WriterTransfer, check_term, check_transfer
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
@@ -228,8 +228,8 @@ class FakeNodes:
             active_key_id=self._signing_key(node),
             available_key_ids=tuple(node.available),
             voting=bool(self._signing_key(node)),
-            writer=self._holder(),
-            writer_term=self.term,
+            leader=self._holder(),
+            leader_term=self.term,
             sync_state="in_sync" if node.synced else "syncing",
             sync_reason="" if node.synced else self.sync_reason,
             sync_kind="" if node.synced else self.sync_kind,
@@ -319,7 +319,7 @@ class FakeNodes:
         lease = self.kube.read("Lease", f"{self.world}-sequencer")
         try:
             check_transfer(wish, self.chain[-1], now_ms=self.now_ms())
-            check_term(wish, Writer(self._holder() or None, lease["spec"].get("leaseTransitions", 0) + 1))
+            check_term(wish, Leader(self._holder() or None, lease["spec"].get("leaseTransitions", 0) + 1))
         except AgentWorldError as error:
             raise refusal(error.code, error.message, retryable=error.retryable) from error
         if wish.target_id in self.unfit:
@@ -536,7 +536,7 @@ class FakeNodes:
         return True
 
     def _elect(self) -> None:
-        """Give the sequencer Lease to the first member that can sign, unless its holder still can."""
+        """Give the leader Lease to the first member that can sign, unless its holder still can."""
         lease = self.kube.objects.get(("Lease", "default", f"{self.world}-sequencer"))
         if lease is None:
             return

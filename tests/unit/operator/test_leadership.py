@@ -262,7 +262,7 @@ async def new_world() -> Harness:
 
 
 async def world_with_pending_changes() -> Harness:
-    """Return a world with a pending revocation, key rotation and sequencer transfer."""
+    """Return a world with a pending revocation, key rotation and leader transfer."""
     harness = await running(4)
     harness.apply(
         "MembershipKey", "aurora-1", revoked=[{"keyId": harness.nodes.nodes["aurora-1"].active, "reason": "stolen"}]

@@ -161,7 +161,7 @@ def test_node_role_grants_access_only_to_its_leases() -> None:
     assert binding["subjects"][0]["name"] == "aurora-2"
 
 
-def test_sequencer_lease_continues_from_the_last_term() -> None:
+def test_leader_lease_continues_from_the_last_term() -> None:
     assert services.leases(topology(), last_term=0)[0]["spec"] == {}
     assert services.leases(topology(), last_term=7)[0]["spec"] == {"leaseTransitions": 6}
 

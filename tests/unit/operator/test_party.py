@@ -429,7 +429,7 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
 
 
 @pytest.mark.slow
-async def test_sequencer_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
+async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     await harness.settle()

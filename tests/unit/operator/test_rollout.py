@@ -66,7 +66,7 @@ def gateway(harness: Harness) -> str:
 
 
 @pytest.mark.slow
-async def test_rollout_replaces_validators_one_at_a_time_and_the_sequencer_last() -> None:
+async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "aurora-1"}})
     harness.apply("World", "aurora", image={"tag": "2"})

@@ -30,7 +30,7 @@ EMPTY_CLUSTER = ClusterObservation(
     pending_load_balancers=(),
     foreign=(),
     refused=(),
-    sequencer_lease=None,
+    leader_lease=None,
     comparer="",
     redelivery_holders={},
 )
@@ -63,7 +63,7 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
         genesis=None,
         peer_ids={},
         stored_keys={},
-        last_sequencer=LeaseHolder("", 0),
+        last_leader=LeaseHolder("", 0),
         blocker=None,
         ignored_restore="",
         module_errors=(),

@@ -1,4 +1,4 @@
-"""Tests of transferring the sequencer role with an annotation, and of reporting manual edits of its Lease."""
+"""Tests of transferring the leader role with an annotation, and of reporting manual edits of its Lease."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def is_transfer_requested(harness: Harness) -> bool:
 
 
 def edit_lease(harness: Harness, **spec: object) -> None:
-    """Change the spec of the sequencer Lease, as ``kubectl edit lease`` does."""
+    """Change the spec of the leader Lease, as ``kubectl edit lease`` does."""
     harness.kube.merge("Lease", LEASE, {"spec": spec})
 
 
-async def test_sequencer_transfers_the_lease_and_the_annotation_is_removed(text_snapshot: SnapshotAssertion) -> None:
+async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     assert harness.world["sequencer"]["holder"] == "aurora-0"
     request_transfer(harness, "aurora-2")
@@ -53,7 +53,7 @@ async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
         assert harness.world["sequencer"]["holder"] == {"aurora-0": "aurora-0"}.get(name, "right-hand")
 
 
-async def test_transfer_to_the_current_sequencer_succeeds_without_a_request(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_to_the_current_leader_succeeds_without_a_request(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     request_transfer(harness, "aurora-0")
     await harness.settle()
@@ -94,7 +94,7 @@ async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: Snapsho
     assert text == text_snapshot
 
 
-async def test_transfer_waits_for_a_sequencer_and_reports_it(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ALL_PODS
     request_transfer(harness, "aurora-2")
@@ -112,7 +112,7 @@ async def test_transfer_waits_for_a_sequencer_and_reports_it(text_snapshot: Snap
     assert not is_transfer_requested(harness)
 
 
-async def test_transfer_is_sent_to_another_node_if_the_sequencer_does_not_respond() -> None:
+async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond() -> None:
     harness = await running(4)
     harness.nodes.silent_to_transfers = ["aurora-0"]
     request_transfer(harness, "aurora-3")
@@ -157,7 +157,7 @@ async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> Non
 
 
 @pytest.mark.slow
-async def test_unknown_lease_holder_is_reported_and_not_shown_as_sequencer(text_snapshot: SnapshotAssertion) -> None:
+async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     edit_lease(harness, holderIdentity="somebody", leaseTransitions=4)
     await harness.once()
@@ -187,7 +187,7 @@ async def test_lowered_lease_term_is_reported(text_snapshot: SnapshotAssertion) 
 
 
 async def test_unrenewed_lease_of_an_idle_world_is_reported() -> None:
-    """No block is due, so no node reports the missing sequencer. The nodes may be unable to reach the API server."""
+    """No block is due, so no node reports the missing leader. The nodes may be unable to reach the API server."""
     harness = await running(4)
     harness.nodes.uptime_ms = 3_600_000
     for minutes, trouble in ((1, ("False", "AsExpected")), (9, ("True", "NoWriter")), (0, ("False", "AsExpected"))):

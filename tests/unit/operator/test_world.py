@@ -225,7 +225,7 @@ async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept() -> No
     assert "aurora-1" in harness.kube.names("Role")
 
 
-async def test_deleted_sequencer_lease_is_recreated_with_a_higher_term() -> None:
+async def test_deleted_leader_lease_is_recreated_with_a_higher_term() -> None:
     harness = await running(1)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "nobody", "leaseTransitions": 6}})
     await harness.settle()

@@ -254,7 +254,7 @@ def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
 
 
 @pytest.mark.slow
-def test_writer_shows_and_transfers_the_sequencer(cluster: Cluster, text_snapshot: SnapshotAssertion) -> None:
+def test_leader_shows_and_transfers_the_leader(cluster: Cluster, text_snapshot: SnapshotAssertion) -> None:
     def moved(reason: str, message: str) -> dict[str, Any]:
         event = {"metadata": {"name": "new"}, "reason": reason, "message": message, "lastTimestamp": "2026-01-01"}
         return {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-2", "term": 4})], "events": [event]}

@@ -113,7 +113,7 @@ class Bench:
     """A consensus engine with an in-memory disk, started at height 1.
 
     - ``own``: the engine's validator id, or None for an observer.
-    - ``holder``: the sequencer (the leader that orders actions) of term 1, or None if no lease has been observed.
+    - ``holder``: the leader of term 1, or None if no lease has been observed.
     - ``work``: whether actions are waiting for a block.
     - ``auto``: whether requests to persist, build and validate are completed immediately.
     - ``valid``: decides whether a proposal passes validation.

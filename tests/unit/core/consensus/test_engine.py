@@ -1,7 +1,7 @@
 """Tests for the consensus rules within one height.
 
 The engine is validator ``a``, and the test plays the other validators. By default ``b`` holds the lease of term 1,
-which makes it the sequencer (the leader that orders actions).
+which makes it the leader.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def test_timeouts_grow_with_the_attempt() -> None:
     assert delays == sorted(set(delays))
 
 
-def test_sequencer_builds_persists_and_broadcasts_its_proposal() -> None:
+def test_leader_builds_persists_and_broadcasts_its_proposal() -> None:
     bench = Bench(holder="a")
     kinds = [type(effect) for effect in bench.effects]
     assert kinds.index(BuildBlock) < kinds.index(PersistProposal) < kinds.index(BroadcastProposal)
@@ -134,7 +134,7 @@ def test_block_built_after_a_term_change_is_not_proposed() -> None:
     assert not only(bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0)))), PersistProposal)
 
 
-def test_sequencer_builds_no_block_while_its_lease_has_lapsed() -> None:
+def test_leader_builds_no_block_while_its_lease_has_lapsed() -> None:
     bench = Bench(holder="a", work=False)
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(WorkPending(True)), BuildBlock)
@@ -173,13 +173,13 @@ def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_nex
     assert not only(effects, PersistProposal)
 
 
-def test_proposal_from_a_validator_other_than_the_sequencer_is_ignored() -> None:
+def test_proposal_from_a_validator_other_than_the_leader_is_ignored() -> None:
     bench = Bench()
     assert sent_votes(bench.propose(proposal("c", R(1, 0)))) == []
     assert sent_votes(bench.propose(proposal("b", R(1, 0)))) != []
 
 
-def test_latest_lease_observation_determines_the_sequencer_of_a_term() -> None:
+def test_latest_lease_observation_determines_the_leader_of_a_term() -> None:
     bench = Bench()
     bench.give(LeaseObserved(1, "c"))
     assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == []
@@ -193,7 +193,7 @@ def test_proposal_for_an_unknown_term_waits_until_the_lease_is_observed() -> Non
     assert bench.engine.round == R(2, 0)
 
 
-def test_f_plus_1_prevotes_validate_a_sequencer_whose_lease_was_not_observed() -> None:
+def test_f_plus_1_prevotes_validate_a_leader_whose_lease_was_not_observed() -> None:
     bench, body = Bench(), proposal("c", R(2, 0))
     bench.propose(body)
     bench.hear(vote("c", R(2, 0), PREVOTE, body))
@@ -239,7 +239,7 @@ def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
     assert sent_votes(bench.hear(*votes)) == [(PREVOTE, other.proposal.block_hash)]
 
 
-def test_sequencer_reproposes_a_block_that_a_quorum_prevoted() -> None:
+def test_leader_reproposes_a_block_that_a_quorum_prevoted() -> None:
     bench, first = Bench(), proposal("b", R(1, 0))
     bench.propose(first)
     bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))

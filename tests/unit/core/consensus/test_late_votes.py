@@ -102,7 +102,7 @@ class TestTimeoutBackoff:
         """Return the delay of the first propose timer that the effects set, in milliseconds."""
         return next(item.delay_ms for item in only(effects, SetTimer) if item.name.startswith("propose:"))
 
-    def test_timeouts_keep_growing_when_the_sequencer_changes(self) -> None:
+    def test_timeouts_keep_growing_when_the_leader_changes(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         assert self.wait(bench.effects) == timeouts.propose(0)
         for term in range(2, 6):

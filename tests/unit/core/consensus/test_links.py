@@ -57,7 +57,7 @@ class TestAbsentProposer:
     def test_a_message_of_the_proposer_restores_its_turn(self) -> None:
         assert CancelTimer("absent:1:0.0") in without("b").hear(vote("b", R(0, 0), PREVOTE, "a" * 64))
 
-    def test_a_present_proposer_and_the_sequencer_are_awaited(self) -> None:
+    def test_a_present_proposer_and_the_leader_are_awaited(self) -> None:
         assert not delays(without("c"), "absent")
         assert not delays(without("b", leaseless=False), "absent")
 

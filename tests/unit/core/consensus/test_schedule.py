@@ -1,6 +1,6 @@
-"""Tests for round-robin proposing when the sequencer makes no progress, and for catching up with a higher term.
+"""Tests for round-robin proposing when the leader makes no progress, and for catching up with a higher term.
 
-The sequencer is the leader that orders actions. It holds the lease of the current term.
+The leader holds the lease of the current term.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import pytest
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import BroadcastProposal, BroadcastVote, BuildBlock, LeaseObserved
 from agentworld_core.consensus.height import MAX_TERM_JUMP, TermCatchUp
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS, rotation_for_f_plus_1
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS, rotation_for_f_plus_1
 from agentworld_core.consensus.votes import VoteBook
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Round, Vote
 from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
@@ -50,8 +50,8 @@ def bench_after_failures(attempts: int, **given: object) -> Bench:
     return bench
 
 
-def test_validators_propose_in_turn_when_the_sequencer_proposes_nothing() -> None:
-    bench = bench_after_failures(SEQUENCER_ATTEMPTS, holder="b")
+def test_validators_propose_in_turn_when_the_leader_proposes_nothing() -> None:
+    bench = bench_after_failures(LEADER_ATTEMPTS, holder="b")
     sent = only(bench.effects, BroadcastProposal)
     assert [(item.body.proposal.proposer_id, item.body.proposal.attempt) for item in sent] == [("a", 3)]
     fail_attempt(bench)
@@ -59,22 +59,22 @@ def test_validators_propose_in_turn_when_the_sequencer_proposes_nothing() -> Non
     assert sent_votes(bench.propose(body)) == [(PREVOTE, body.proposal.block_hash)]
 
 
-def test_sequencer_cannot_propose_out_of_turn_after_its_attempts() -> None:
-    bench = bench_after_failures(SEQUENCER_ATTEMPTS + 1, holder="c")
+def test_leader_cannot_propose_out_of_turn_after_its_attempts() -> None:
+    bench = bench_after_failures(LEADER_ATTEMPTS + 1, holder="c")
     assert sent_votes(bench.propose(proposal("c", R(1, 4)))) == []
     assert sent_votes(bench.propose(proposal("b", R(1, 4))))
 
 
 def test_round_robin_proposer_is_known_without_observing_the_lease() -> None:
-    bench = bench_after_failures(SEQUENCER_ATTEMPTS + 1, holder=None)
+    bench = bench_after_failures(LEADER_ATTEMPTS + 1, holder=None)
     assert sent_votes(bench.propose(proposal("b", Round(0, 4))))
 
 
 def test_validator_without_the_lease_builds_only_in_its_turn() -> None:
-    bench = bench_after_failures(SEQUENCER_ATTEMPTS - 1, holder="b")
+    bench = bench_after_failures(LEADER_ATTEMPTS - 1, holder="b")
     assert only(bench.effects, BuildBlock) == []
     fail_attempt(bench)
-    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, SEQUENCER_ATTEMPTS)]
+    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, LEADER_ATTEMPTS)]
 
 
 @pytest.mark.parametrize(
@@ -82,11 +82,11 @@ def test_validator_without_the_lease_builds_only_in_its_turn() -> None:
     [(R(1, 0), R(1, 0)), (R(1, 2), R(1, 0)), (R(1, 3), R(1, 3)), (R(1, 9), R(1, 3))],
     ids=["at-once", "by-the-holder", "in-turn", "in-turn-later"],
 )
-def test_bypassed_sequencer_gets_no_attempts_at_later_heights_of_the_term(made_in: Round, first: Round) -> None:
+def test_bypassed_leader_gets_no_attempts_at_later_heights_of_the_term(made_in: Round, first: Round) -> None:
     assert current_round(Bench(parent_round=made_in, holder="b").engine) == first
 
 
-def test_new_term_starts_with_its_sequencer() -> None:
+def test_new_term_starts_with_its_leader() -> None:
     bench = Bench(parent_round=R(1, 3), holder="b")
     bench.give(LeaseObserved(2, "c"))
     assert current_round(bench.engine) == R(2, 0)
@@ -102,10 +102,10 @@ def test_timeouts_reset_at_a_height_that_starts_in_round_robin() -> None:
     assert turns.timers["propose:1:1.3"] == plain.timers["propose:1:1.0"]
 
 
-# Releasing the lease of a bypassed sequencer
+# Releasing the lease of a bypassed leader
 
 
-def test_bypassed_sequencer_yields_the_lease_even_when_idle() -> None:
+def test_bypassed_leader_yields_the_lease_even_when_idle() -> None:
     bench = Bench(parent_round=R(1, 3), holder="a", work=False)
     assert bench.engine.should_yield
     bench.give(LeaseObserved(1, None))
@@ -114,17 +114,17 @@ def test_bypassed_sequencer_yields_the_lease_even_when_idle() -> None:
     assert not bench.engine.should_yield
 
 
-def test_sequencer_yields_the_lease_only_after_f_plus_1_other_proposers_failed() -> None:
+def test_leader_yields_the_lease_only_after_f_plus_1_other_proposers_failed() -> None:
     bench = Bench(holder="a", auto=False)
-    for attempt in range(SEQUENCER_ATTEMPTS + TURNS):
+    for attempt in range(LEADER_ATTEMPTS + TURNS):
         assert not bench.engine.should_yield
         bench.hear(*(vote(name, R(1, attempt + 1), PREVOTE, None) for name in "cd"))
     assert bench.engine.should_yield
 
 
-def test_sequencer_that_sees_no_work_votes_for_the_round_robin_proposal() -> None:
+def test_leader_that_sees_no_work_votes_for_the_round_robin_proposal() -> None:
     """If its clock is an hour behind, it rejects as future-dated the actions that all other validators accept."""
-    bench = bench_after_failures(SEQUENCER_ATTEMPTS + 1, holder="a", work=False)
+    bench = bench_after_failures(LEADER_ATTEMPTS + 1, holder="a", work=False)
     assert sent_votes(bench.propose(proposal("b", R(1, 4))))
 
 
@@ -185,7 +185,7 @@ def test_distant_term_is_approached_in_bounded_jumps() -> None:
     assert current_round(bench.engine) == R(1 + 2 * MAX_TERM_JUMP, 0)
 
 
-def test_sequencer_that_moved_to_a_higher_term_yields_its_lease() -> None:
+def test_leader_that_moved_to_a_higher_term_yields_its_lease() -> None:
     """It may reach only a faulty peer. If it reacquired the lease, each new term would abort the others' rounds."""
     bench = Bench(holder="a")
     bench.hear(vote("d", R(700, 0), PREVOTE, None))
@@ -210,7 +210,7 @@ def test_validator_moves_to_a_higher_term_after_f_plus_1_proposers_failed() -> N
     """A quorum votes in the current term, but never for a block, because one of its members may be faulty."""
     bench = Bench(holder="b")
     bench.hear(vote("d", R(7, 0), PREVOTE, None))
-    for _ in range(SEQUENCER_ATTEMPTS + TURNS):
+    for _ in range(LEADER_ATTEMPTS + TURNS):
         round_ = current_round(bench.engine)
         assert round_.term == 1
         if not voted_phases(bench, round_):

@@ -10,7 +10,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus import status as words
 from agentworld_core.consensus.events import BlockBuilt, HeightStarted, LeaseObserved
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS
 from agentworld_core.consensus.status import (
     STALLED_MS,
     ConsensusSnapshot,
@@ -88,14 +88,14 @@ def test_validator_that_has_voted_is_considered_reachable() -> None:
 def test_free_lease_and_unreachable_lease_store_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(holder=None)
     free = LeaseObservation(holder=None, term=0)
-    assert state_and_message(bench, lease=free) == (words.NO_WRITER, text_snapshot)
+    assert state_and_message(bench, lease=free) == (words.NO_LEADER, text_snapshot)
     silent = dataclasses.replace(free, answers=False)
     assert state_and_message(bench, lease=silent) == (words.LEASE_UNREACHABLE, text_snapshot)
 
 
-def test_unreachable_or_unresponsive_sequencer_is_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_unreachable_or_unresponsive_leader_is_reported(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
-    assert state_and_message(bench, connected=("a", "c", "d")) == (words.WRITER_AWAY, text_snapshot)
+    assert state_and_message(bench, connected=("a", "c", "d")) == (words.LEADER_AWAY, text_snapshot)
     waiting = state_and_message(bench)
     assert waiting == (words.NO_PROPOSAL, text_snapshot)
     bench.fire("propose")
@@ -106,16 +106,16 @@ def test_unreachable_or_unresponsive_sequencer_is_reported(text_snapshot: Snapsh
     assert state_and_message(bench) == waiting, "neither is the attempt"
 
 
-def test_round_robin_is_reported_after_the_attempts_of_the_sequencer(text_snapshot: SnapshotAssertion) -> None:
+def test_round_robin_is_reported_after_the_attempts_of_the_leader(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench()
-    for attempt in range(SEQUENCER_ATTEMPTS + 2):
+    for attempt in range(LEADER_ATTEMPTS + 2):
         bench.hear(*(vote(name, R(1, attempt), phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
         bench.fire("precommit")
     held = LeaseObservation(holder="b", term=1, expires_in_ms=9000)
     free = dataclasses.replace(held, holder=None, expires_in_ms=None)
     for lease, state in (
         (held, words.NO_PROPOSAL),
-        (free, words.NO_WRITER),
+        (free, words.NO_LEADER),
         (dataclasses.replace(free, answers=False), words.LEASE_UNREACHABLE),
     ):
         assert state_and_message(bench, lease=lease) == (state, text_snapshot)
@@ -123,10 +123,10 @@ def test_round_robin_is_reported_after_the_attempts_of_the_sequencer(text_snapsh
 
 def test_lease_held_by_a_non_member_is_reported(text_snapshot: SnapshotAssertion) -> None:
     stranger = LeaseObservation(holder="somebody", term=7, expires_in_ms=9000)
-    assert state_and_message(Bench(holder="somebody"), lease=stranger) == (words.UNKNOWN_WRITER, text_snapshot)
+    assert state_and_message(Bench(holder="somebody"), lease=stranger) == (words.UNKNOWN_LEADER, text_snapshot)
 
 
-def test_node_that_cannot_read_the_lease_waits_for_the_sequencer(text_snapshot: SnapshotAssertion) -> None:
+def test_node_that_cannot_read_the_lease_waits_for_the_leader(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(own=None, holder=None)
     assert state_and_message(bench, lease=None) == (words.NO_PROPOSAL, text_snapshot)
 
@@ -315,7 +315,7 @@ class TestSlowLinks:
 class TestWorldVerdict:
     IDLE = ProgressVerdict(state=words.IDLE, message="idle")
     BUSY = ProgressVerdict(state=words.PREVOTES, message="waits")
-    STUCK = ProgressVerdict(state=words.NO_WRITER, message="no leader", stalled=True)
+    STUCK = ProgressVerdict(state=words.NO_LEADER, message="no leader", stalled=True)
     CUT_OFF = ProgressVerdict(state=words.NO_QUORUM, message="1 of 4", stalled=True)
 
     def test_no_reports_give_no_verdict(self) -> None:

@@ -28,7 +28,7 @@ def test_one_faulty_validator_cannot_wake_an_idle_engine() -> None:
     assert only(bench.hear(vote("c", R(1, 0), PREVOTE, None)), SetTimer)
 
 
-def test_pending_work_without_a_sequencer_leads_to_a_nil_prevote() -> None:
+def test_pending_work_without_a_leader_leads_to_a_nil_prevote() -> None:
     bench = Bench(holder=None)
     assert sent_votes(bench.fire("propose")) == [(PREVOTE, None)]
 

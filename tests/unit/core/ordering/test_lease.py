@@ -1,4 +1,4 @@
-"""Tests for the state machine that acquires, renews and releases the sequencer lease."""
+"""Tests for the state machine that acquires, renews and releases the leader lease."""
 
 from __future__ import annotations
 

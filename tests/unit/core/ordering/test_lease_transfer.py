@@ -1,4 +1,4 @@
-"""Tests for a planned transfer of the sequencer lease: authorizing the request, and the handover itself."""
+"""Tests for a planned transfer of the leader lease: authorizing the request, and the handover itself."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ordering.lease import (
     MAX_TRANSFER_VALIDITY_MS,
+    Leader,
     LeaseKeeper,
     LeaseWrite,
-    Writer,
     WriterTransfer,
     check_term,
     check_transfer,
@@ -42,7 +42,7 @@ def transfer_request(*, by: str = "gov", **changes: object) -> WriterTransfer:
 class TestTransferRequest:
     def test_governance_can_request_a_transfer_to_a_member(self) -> None:
         check_transfer(transfer_request(), FOUR, now_ms=NOW)
-        check_term(transfer_request(), Writer("a", 3))
+        check_term(transfer_request(), Leader("a", 3))
 
     @pytest.mark.parametrize(
         ("given", "kind", "field"),
@@ -67,10 +67,10 @@ class TestTransferRequest:
         with pytest.raises(Unauthorized):
             check_transfer(transfer_request(), FOUR, revoked_key_ids=[signer("gov").key_id], now_ms=NOW)
 
-    @pytest.mark.parametrize("writer", [Writer("a", 2), Writer("a", 4), Writer(None, 3)])
-    def test_request_is_valid_only_in_its_term_while_the_lease_is_held(self, writer: Writer) -> None:
+    @pytest.mark.parametrize("leader", [Leader("a", 2), Leader("a", 4), Leader(None, 3)])
+    def test_request_is_valid_only_in_its_term_while_the_lease_is_held(self, leader: Leader) -> None:
         with pytest.raises(StateMismatch):
-            check_term(transfer_request(), writer)
+            check_term(transfer_request(), leader)
 
 
 class TestHandover:

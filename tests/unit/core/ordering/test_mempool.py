@@ -7,7 +7,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.events import Timeouts
-from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
+from agentworld_core.consensus.schedule import LEADER_ATTEMPTS
 from agentworld_core.errors import ActorLimit, Busy, InvalidField, NonceUsed, TooLarge
 from agentworld_core.ordering.mempool import (
     LARGE_GAP_WAIT_MS,
@@ -287,7 +287,7 @@ def test_time_spent_on_admitting_actions_does_not_count_toward_a_gap_wait() -> N
     assert [mempool.is_ready(ms + SMALL_GAP_WAIT_MS) for ms in (1199, 1200)] == [False, True]
 
 
-def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_sequencers_turn() -> None:
+def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_leaders_turn() -> None:
     mempool = pool()
     with mempool.gap_clock.stopped(lambda: 0):
         for name, nonce in (("a", 7), ("b", 5), ("c", 5_000)):
@@ -295,7 +295,7 @@ def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_sequence
         for now_ms in (LARGE_GAP_WAIT_MS, MAX_GAP_WAIT_MS - 1):
             assert next_batch(mempool, now_ms) == [("b", 5), ("c", 5_000)]
         assert ("a", 7) in next_batch(mempool, MAX_GAP_WAIT_MS)
-    assert sum(map(Timeouts().propose, range(SEQUENCER_ATTEMPTS))) > MAX_GAP_WAIT_MS
+    assert sum(map(Timeouts().propose, range(LEADER_ATTEMPTS))) > MAX_GAP_WAIT_MS
 
 
 def test_actions_after_a_large_nonce_gap_wait_briefly_and_are_ordered() -> None:

@@ -19,9 +19,9 @@ def step(*nodes: RolloutNode, followers: str = "", now_ms: int = NOW, **strategy
 
 
 def node(name: str, what: str = "", **more: Any) -> RolloutNode:
-    """Return a validator. ``what`` may contain "old" (outdated), "away" (unhealthy) and "writer" (the sequencer)."""
+    """Return a validator. ``what`` may contain "old" (outdated), "away" (unhealthy) and "leader"."""
     problem = "does not vote" if "away" in what else ""
-    return RolloutNode(name=name, outdated="old" in what, is_sequencer="writer" in what, problem=problem, **more)
+    return RolloutNode(name=name, outdated="old" in what, is_leader="leader" in what, problem=problem, **more)
 
 
 def test_no_rollout_without_an_outdated_validator() -> None:
@@ -32,17 +32,15 @@ def test_no_rollout_without_an_outdated_validator() -> None:
     ("nodes", "next_one"),
     [
         ([node("a", "old")], "a"),
-        ([node("a", "old writer"), node("b", "old"), node("c", "old")], "b"),
-        ([node("a", "old writer"), node("b"), node("c")], "a"),
+        ([node("a", "old leader"), node("b", "old"), node("c", "old")], "b"),
+        ([node("a", "old leader"), node("b"), node("c")], "a"),
         ([node("a", "old"), node("b", "old"), node("c", "old away")], "c"),
         ([node("a", "old", keep_reason="its key is lost"), node("b", "old")], "b"),
         ([node("a", "old away", votes=True), node("b", "old away")], "b"),
         ([node("a", "old away", votes=True), node("b", "old away", votes=True)], "a"),
     ],
 )
-def test_unhealthy_validators_are_replaced_first_and_the_sequencer_last(
-    nodes: list[RolloutNode], next_one: str
-) -> None:
+def test_unhealthy_validators_are_replaced_first_and_the_leader_last(nodes: list[RolloutNode], next_one: str) -> None:
     assert step(*nodes) == RolloutStep(replace=next_one)
 
 

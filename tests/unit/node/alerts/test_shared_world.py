@@ -1,4 +1,4 @@
-"""Alerts in a shared world, which has no sequencer: each party is alerted about the quorum and its own nodes."""
+"""Alerts in a shared world, which has no leader: each party is alerted about the quorum and its own nodes."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_th
     assert open_alerts(world, "c-0")[subject].message.endswith("agentworld evidence")
 
 
-async def test_commands_report_that_a_shared_world_has_no_sequencer(
+async def test_commands_report_that_a_shared_world_has_no_leader(
     world: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
     async def run(*words: str) -> Result:

@@ -50,10 +50,10 @@ async def invoke(*words: str) -> Result:
 @pytest.mark.slow
 async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
-        writer = await eventually(world.writer, what="a writer")
+        leader = await eventually(world.leader, what="a leader")
         await world.commit("v0", registrations(2)[1])
         v0 = world.nodes["v0"].node
-        await eventually(lambda: v0.lease is not None and v0.lease.view == (1, writer), what="v0 sees the lease")
+        await eventually(lambda: v0.lease is not None and v0.lease.view == (1, leader), what="v0 sees the lease")
         found = await wait_for_verdict(world, "v0", "Idle")
         message = found["verdict"]["message"]
         assert message == text_snapshot
@@ -64,7 +64,7 @@ async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: Sna
         assert (found["step"], found["pool"], found["proposal"]) == ("propose", {"actions": 0}, None)
         assert found["quorum"] == {"needed": 3, "total": 4, "prevotes": 0, "precommits": 0}
         lease = found["lease"]
-        assert (lease["holder"], lease["term"], lease["store_answers"]) == (writer, 1, True)
+        assert (lease["holder"], lease["term"], lease["store_answers"]) == (leader, 1, True)
         assert 0 < lease["expires_in_ms"] <= 3000
         async with world.nodes["v0"].client() as client:
             status = await client.status()
@@ -88,7 +88,7 @@ async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
         # A validator proposes only after comparing revocations with a quorum, so a third one runs at first.
         (third,) = await world.start("v2", roles=("validator", "storage"))
         await world.start("v0", "v1")
-        await eventually(world.writer, what="a writer")
+        await eventually(world.leader, what="a leader")
         await third.stop()
         async with world.nodes["v0"].client() as client:
             await client.submit(registrations(1)[1])
@@ -117,9 +117,9 @@ async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_s
     """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
         await world.start("v0", "v1", "v2")
-        writer = await eventually(world.writer, what="a writer")
-        silent = next(name for name in ("v2", "v1") if name != writer)
-        other = next(name for name in ("v0", "v1", "v2") if name not in (writer, silent))
+        leader = await eventually(world.leader, what="a leader")
+        silent = next(name for name in ("v2", "v1") if name != leader)
+        other = next(name for name in ("v0", "v1", "v2") if name not in (leader, silent))
         world.nodes[silent].node.validator._dispatch_effects = lambda effects: None  # type: ignore[method-assign]
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])
@@ -127,7 +127,7 @@ async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_s
         found = await wait_for_verdict(world, other, "Prevotes", *missing)
         assert found["verdict"]["message"].replace(silent, "<silent>") == text_snapshot
         assert found["missing"]["prevotes"] == missing
-        assert found["proposer"] == writer
+        assert found["proposer"] == leader
         votes = {row["validator_id"]: row["prevote"] for row in found["validators"]}
         assert votes == {
             name: None if name in missing else {"block_hash": found["proposal"]} for name in ("v0", "v1", "v2", "v3")

@@ -244,7 +244,7 @@ async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatc
     assert max(alive) == 1
 
 
-async def test_status_names_the_sequencer_immediately_after_a_restart(alone: MemoryWorld) -> None:
+async def test_status_names_the_leader_immediately_after_a_restart(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 1)
     await alone.stop()

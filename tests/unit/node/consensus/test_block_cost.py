@@ -29,13 +29,13 @@ async def test_a_quiet_block_needs_one_copy_of_an_action_and_one_sync_for_the_pr
 
     async with memory_world(Material(tmp_path, validators=["v0", "v1", "v2", "v3"])) as world:
         await eventually(
-            lambda: world.writer() and all(one.node.health.not_ready() is None for one in world.nodes.values())
+            lambda: world.leader() and all(one.node.health.not_ready() is None for one in world.nodes.values())
         )
-        leader = world.writer()
+        leader = world.leader()
         follower = next(name for name in world.nodes if name != leader)
         await world.commit(follower, [ada.act("agent.register", {"position": [0, 0]})])
         await world.height(1)
-        await eventually(lambda: world.nodes[follower].node.writer()[0] == leader)
+        await eventually(lambda: world.nodes[follower].node.leader()[0] == leader)
         monkeypatch.setattr(VotesFile, "put", record)
         for name, one in world.nodes.items():
             one.network.subscribe(topic("aurora", "action"), lambda _peer, _data, name=name: heard.append(name))

@@ -63,7 +63,7 @@ class BusyWorld:
 @asynccontextmanager
 async def busy_world(folder: Path) -> AsyncIterator[BusyWorld]:
     async with memory_world(Material(folder, others=["g0"])) as world:
-        leader = world.nodes[await eventually(world.writer, what="a writer")].node
+        leader = world.nodes[await eventually(world.leader, what="a leader")].node
         agents, actions = registrations(COUNT)
         await world.commit(leader.config.node_id, actions)
         await world.height(leader.ledger.height)

@@ -216,7 +216,7 @@ class TestExchange:
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     async with memory_world(Material(tmp_path), start=False) as made:
         await made.start("v0", "v1", "v2")
-        await eventually(made.writer, what="a writer")
+        await eventually(made.leader, what="a leader")
         yield made
 
 

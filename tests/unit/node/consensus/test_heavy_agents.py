@@ -30,7 +30,7 @@ async def test_a_heavy_player_of_another_gateway_gets_short_turns_from_every_pro
     async with memory_world(material, start=False) as world:
         world.sandbox_of = lambda _name: CostlySandbox()
         await world.start()
-        await eventually(lambda: leaseless or world.writer())
+        await eventually(lambda: leaseless or world.leader())
         for running in world.nodes.values():
             running.node.gateway.gossip.has_players = lambda: True
         ada, bob = agent("ada"), agent("bob")
@@ -38,7 +38,7 @@ async def test_a_heavy_player_of_another_gateway_gets_short_turns_from_every_pro
         _, last = await world.commit("g0", [ada.act("job.run", {}), bob.act("job.run", {"fuel": 30_000_000})])
         await world.height(last["height"])
         if not leaseless:
-            leader = world.nodes[world.writer()]
+            leader = world.nodes[world.leader()]
             leader.node.stop()
             await leader.task
         g0, actions = world.nodes["g0"], [bob.act("job.run", {"fuel": 30_000_000}) for _ in range(4)]

@@ -52,7 +52,7 @@ async def costly_world(
     async with memory_world(material, start=False) as world:
         world.sandbox_of = create_sandbox
         await world.start()
-        await eventually(world.writer, what="a writer")
+        await eventually(world.leader, what="a leader")
         ada = agent("ada")
         await world.commit("g0", [ada.act("agent.register", {"position": [0, 0]})])
         yield world, ada, beat
@@ -93,10 +93,10 @@ async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: P
 
 async def test_followers_confirm_a_failing_action_without_waiting_for_their_turn(tmp_path: Path) -> None:
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
-        leader = world.writer()
+        leader = world.leader()
         (result,) = await client.submit([ada.act("job.run", {"fail": True})], wait=True)
         assert result["error"]["code"] == "set_aside"
-        assert world.nodes["g0"].node.writer() == (leader, 1), "no other validator has had to lead"
+        assert world.nodes["g0"].node.leader() == (leader, 1), "no other validator has had to lead"
 
 
 async def test_more_successors_than_a_notice_holds_are_all_set_aside(
@@ -141,7 +141,7 @@ async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         failing, other = ada.act("job.run", {"fail": True}), agent("bob").act("agent.register", {"position": [0, 0]})
         await client.submit([failing], wait=True)
-        follower = next(world.nodes[name].node for name in world.material.validators if name != world.writer())
+        follower = next(world.nodes[name].node for name in world.material.validators if name != world.leader())
         await eventually(lambda: follower.omissions.action_problem)
         await follower.gateway.gossip._process_gossip([("a-gateway", encode(Actions((failing, other))))])
         assert [entry.action for entry in follower.mempool] == [other]
@@ -223,15 +223,15 @@ async def test_a_leader_that_keeps_failing_hands_over_the_lease(
             assert world.nodes["g0"].height < 100
             await client.submit([ada.act("job.run", {"fail": True})], wait=True)
         steppers = [n for n, one in world.nodes.items() if one.node.metrics.total("agentworld_writer_step_downs_total")]
-        await eventually(lambda: world.writer() not in (None, steppers[0]), what="another writer")
+        await eventually(lambda: world.leader() not in (None, steppers[0]), what="another leader")
         assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
 
 
 async def test_a_validator_votes_for_a_block_that_it_finishes_after_the_propose_timeout(tmp_path: Path) -> None:
     async with costly_world(tmp_path) as (world, ada, _):
         shorten_timeouts(world)
-        finish, writer = threading.Event(), world.writer()
-        followers = [world.nodes[name].node for name in world.material.validators if name != writer]
+        finish, leader = threading.Event(), world.leader()
+        followers = [world.nodes[name].node for name in world.material.validators if name != leader]
         for node in followers:
             sandbox = node.ledger.chain.sandbox
             sandbox.programs = dict.fromkeys(sandbox.programs, lambda _given: finish.wait(60) and {})

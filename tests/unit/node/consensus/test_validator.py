@@ -75,7 +75,7 @@ class ScriptedValidator:
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     async with memory_world(Material(tmp_path), start=False) as made:
         await made.start(*HONEST)
-        await eventually(made.writer, what="a writer")
+        await eventually(made.leader, what="a leader")
         yield made
 
 
@@ -251,7 +251,7 @@ class TestRepeatedProposals:
             silent.node.validator._inbox.put_message = lambda _message: None  # type: ignore[method-assign]
             silent.node.validator._dispatch_effects = lambda _effects: None  # type: ignore[method-assign]
             await made.start("v0", "v1")
-            await eventually(made.writer, what="a writer")
+            await eventually(made.leader, what="a leader")
             yield made
 
     @pytest.mark.slow
@@ -266,17 +266,17 @@ class TestRepeatedProposals:
             return decode(cls, data, **options)
 
         monkeypatch.setattr(validator_module, "decode", counting)
-        writer = two.writer() or ""
-        (other,) = (two.nodes[name] for name in ("v0", "v1") if name != writer)
+        leader = two.leader() or ""
+        (other,) = (two.nodes[name] for name in ("v0", "v1") if name != leader)
         heard: list[bytes] = []
         other.network.subscribe(PROPOSALS, lambda _peer, data: heard.append(data))
-        async with two.nodes[writer].client() as client:
+        async with two.nodes[leader].client() as client:
             await client.submit(registrations(3)[1])
         await eventually(lambda: len(heard) >= 3 and len(set(heard)) < len(heard), what="a proposal that is repeated")
         assert len(decoded) == len(set(decoded))
         async with other.client() as client:
-            await client.publish_revocation(revocation(signer(writer).key_id))
-        await eventually(lambda: signer(writer).key_id in other.node.keyring.revocations.key_ids)
+            await client.publish_revocation(revocation(signer(leader).key_id))
+        await eventually(lambda: signer(leader).key_id in other.node.keyring.revocations.key_ids)
         third = two.network("v3")
         await third.start()
         await third.publish(PROPOSALS, heard[0])
@@ -306,19 +306,19 @@ class TestKeys:
     ) -> None:
         material = world.material
         await world.commit("v0", registrations(1)[1])
-        writer = world.nodes[world.writer() or "v0"]
-        name = writer.node.config.node_id
+        leader = world.nodes[world.leader() or "v0"]
+        name = leader.node.config.node_id
         material.write_keys(name, generations=(1, 2), active=2)
-        first = writer.node.ledger.directory(None)
+        first = leader.node.ledger.directory(None)
         assert first is not None
         members = [member(one.member_id, generations=(2,)) if one.member_id == name else one for one in first.members]
-        async with writer.client() as client:
+        async with leader.client() as client:
             await client.publish_directory(next_epoch(first, members=members))
         await eventually(
             lambda: all(one.node.ledger.directory_at(one.height + 1).epoch == 2 for one in world.nodes.values())
         )
         await world.commit("v0", [agent("a0").act("agent.move", {"to": [1, 1]})])
-        async with writer.client() as client:
+        async with leader.client() as client:
             assert (await client.status())["signing"]["active_key_id"] == signer(name, 2).key_id
 
     async def test_a_validator_without_a_key_waits_for_one(
@@ -330,7 +330,7 @@ class TestKeys:
             node = world.nodes["v0"]
             async with node.client() as client:
                 assert (await client.status())["signing"]["voting"] is False
-                assert node.node.health.sequencer_blocker() == text_snapshot
+                assert node.node.health.leader_blocker() == text_snapshot
                 receipts = await client.submit(registrations(1)[1])
                 material.write_keys("v0")
                 await eventually(lambda: node.height == 1)
@@ -355,7 +355,7 @@ class TestVoteRecovery:
 
 class TestTime:
     @pytest.mark.slow
-    async def test_a_sequencer_whose_clock_is_ahead_is_replaced(
+    async def test_a_leader_whose_clock_is_ahead_is_replaced(
         self,
         world: MemoryWorld,
         fourth: ScriptedValidator,
@@ -365,7 +365,7 @@ class TestTime:
     ) -> None:
         """Its blocks are an hour in the future and get no verdict, so the round fails and it yields the lease."""
         shorten_timeouts(world)
-        name = world.writer() or ""
+        name = world.leader() or ""
         ahead = world.nodes[name]
         real = executor_module.unix_ms
 
@@ -390,7 +390,7 @@ class TestRestart:
     @pytest.mark.slow
     async def test_validators_resume_from_the_same_head_after_all_are_killed(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
-            await eventually(world.writer, what="a writer")
+            await eventually(world.leader, what="a leader")
             agents, actions = registrations(10)
             receipts = await world.commit("v0", actions)
             await world.height(receipts[-1]["height"])
@@ -405,7 +405,7 @@ class TestRestart:
     async def test_a_validator_that_was_down_catches_up_and_votes(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path), start=False) as world:
             await world.start("v0", "v1", "v2")
-            await eventually(world.writer, what="a writer")
+            await eventually(world.leader, what="a leader")
             agents, actions = registrations(1)
             await world.commit("v0", actions)
             for number in range(12):
@@ -413,7 +413,7 @@ class TestRestart:
             await world.start("v3")
             await world.height(13, "v3")
             await world.nodes["v0"].stop()
-            await eventually(lambda: world.writer() not in (None, "v0"), what="another writer")
+            await eventually(lambda: world.leader() not in (None, "v0"), what="another leader")
             await world.commit("v3", [agents[0].act("agent.move", {"to": [0, 7]})])
 
     @pytest.mark.slow

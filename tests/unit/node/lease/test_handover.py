@@ -1,4 +1,4 @@
-"""Planned handover of the sequencer lease: any running node accepts the request, or explains why it is refused."""
+"""Planned handover of the leader lease: any running node accepts the request, or explains why it is refused."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.signing import add_signature
 from agentworld_node.lease import handover
-from agentworld_node.lease.handover import PREPARE_WRITER
+from agentworld_node.lease.handover import PREPARE_LEADER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
 from tests.waiting import eventually
@@ -54,8 +54,8 @@ async def look_now(world: MemoryWorld, name: str) -> None:
     lease = world.nodes[name].node.lease
     assert lease is not None
     lease.poke()
-    await eventually(world.writer, what="a writer")
-    await eventually(lambda: lease.view == (1, world.writer()), what="a look at the lease")
+    await eventually(world.leader, what="a leader")
+    await eventually(lambda: lease.view == (1, world.leader()), what="a look at the lease")
 
 
 async def ask(world: MemoryWorld, name: str, given: WriterTransfer) -> dict[str, Any]:
@@ -64,21 +64,21 @@ async def ask(world: MemoryWorld, name: str, given: WriterTransfer) -> dict[str,
 
 
 async def refusal(world: MemoryWorld, name: str, given: WriterTransfer) -> str:
-    before = world.writer()
+    before = world.leader()
     with pytest.raises(GatewayError) as refused:
         await ask(world, name, given)
-    assert world.writer() == before, "a refused wish changes nothing"
+    assert world.leader() == before, "a refused wish changes nothing"
     return re.sub(r"\bv\d\b", "<validator>", str(refused.value))  # any validator may be the leader
 
 
-async def all_see(world: MemoryWorld, writer: str, term: int) -> None:
+async def all_see(world: MemoryWorld, leader: str, term: int) -> None:
     """Wait until every validator has reread the lease and sees the given holder and term."""
     nodes = [world.nodes[name].node for name in VALIDATORS]
-    await eventually(lambda: all(node.writer() == (writer, term) for node in nodes), what=f"all see {writer}")
+    await eventually(lambda: all(node.leader() == (leader, term) for node in nodes), what=f"all see {leader}")
 
 
 def others(world: MemoryWorld) -> list[str]:
-    return [name for name in VALIDATORS if name != world.writer()]
+    return [name for name in VALIDATORS if name != world.leader()]
 
 
 @pytest.mark.slow
@@ -90,13 +90,13 @@ async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediat
     term = 1
     for asked in ("g0", "writer", "target", "other"):
         target, other, *_ = others(world)
-        names = {"g0": "g0", "writer": world.writer() or "", "target": target, "other": other}
+        names = {"g0": "g0", "writer": world.leader() or "", "target": target, "other": other}
         async with world.nodes[names[asked]].client() as client:
-            assert await client.writer() == {"holder_id": world.writer(), "term": term}
+            assert await client.writer() == {"holder_id": world.leader(), "term": term}
         done = await ask(world, names[asked], transfer_request(target, term))
         term += 1
         assert done == {"holder_id": target, "term": term}
-        assert world.writer() == target
+        assert world.leader() == target
         receipts = await world.commit("g0", [agents[term].act("agent.move", {"to": [term, 0]})])
         assert receipts[0]["ok"], receipts
         bundle = world.nodes["g0"].node.ledger.bundle(world.nodes["g0"].height)
@@ -116,28 +116,28 @@ async def test_invalid_transfers_are_refused_with_a_reason(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setattr(handover, "READY_TIMEOUT_SECONDS", 0.0)
-    writer = world.writer() or ""
+    leader = world.leader() or ""
     target, away, slow = others(world)
     assert await refusal(world, "g0", transfer_request("g0", 1)) == text_snapshot(name="not a validator")
     assert await refusal(world, "g0", transfer_request(target, 1, by=target)) == text_snapshot(name="wrong key")
     forged = dataclasses.replace(transfer_request(target, 1), target_id=slow)
-    assert await refusal(world, writer, forged) == text_snapshot(name="forged")
+    assert await refusal(world, leader, forged) == text_snapshot(name="forged")
     stopped = world.nodes[away]
     await stopped.stop()
-    await eventually(lambda: stopped.network.peer_id not in world.nodes[writer].network.connected())
-    assert await refusal(world, writer, transfer_request(away, 1)) == text_snapshot(name="unreachable")
+    await eventually(lambda: stopped.network.peer_id not in world.nodes[leader].network.connected())
+    assert await refusal(world, leader, transfer_request(away, 1)) == text_snapshot(name="unreachable")
     world.nodes[slow].node.ledger.persistence.full = True
-    assert await refusal(world, writer, transfer_request(slow, 1)) == text_snapshot(name="disk full")
+    assert await refusal(world, leader, transfer_request(slow, 1)) == text_snapshot(name="disk full")
     world.nodes[slow].node.ledger.persistence.full = False
-    ledger = world.nodes[writer].node.ledger
+    ledger = world.nodes[leader].node.ledger
     ledger.chain = dataclasses.replace(ledger.chain, height=7)
-    assert await refusal(world, writer, transfer_request(slow, 1)) == text_snapshot(name="behind")
+    assert await refusal(world, leader, transfer_request(slow, 1)) == text_snapshot(name="behind")
 
 
 @pytest.mark.slow
 async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world: MemoryWorld) -> None:
-    writer, slow = world.writer() or "", others(world)[0]
-    ledger = world.nodes[writer].node.ledger
+    leader, slow = world.leader() or "", others(world)[0]
+    ledger = world.nodes[leader].node.ledger
     at_first, heights = ledger.chain, []
     role = world.nodes[slow].node.handover
 
@@ -147,9 +147,9 @@ async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world
             ledger.chain = at_first
         return await role._serve_prepare(peer_id, payload)
 
-    world.nodes[slow].network.serve(PREPARE_WRITER, catches_up)
+    world.nodes[slow].network.serve(PREPARE_LEADER, catches_up)
     ledger.chain = dataclasses.replace(at_first, height=at_first.height + 7)
-    assert await ask(world, writer, transfer_request(slow, 1)) == {"holder_id": slow, "term": 2}
+    assert await ask(world, leader, transfer_request(slow, 1)) == {"holder_id": slow, "term": 2}
     assert len(heights) == 3
 
 
@@ -157,21 +157,21 @@ async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world
 async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_free(world: MemoryWorld) -> None:
     agents, actions = registrations(1)
     await world.commit("v0", actions)
-    writer = world.writer() or ""
-    await world.nodes[writer].stop()
-    await eventually(lambda: world.writer() not in (None, writer), what="another writer, long before they look again")
+    leader = world.leader() or ""
+    await world.nodes[leader].stop()
+    await eventually(lambda: world.leader() not in (None, leader), what="another leader, long before they look again")
     await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 1]})])
 
 
 @pytest.mark.slow
-async def test_a_stopping_sequencer_releases_the_lease_only_after_its_block_is_decided(
+async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_decided(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handover, "DRAIN_TIMEOUT_SECONDS", 30.0)
     agents, actions = registrations(1)
     await world.commit("v0", actions)
-    writer = world.writer() or ""
-    rest, stopped = others(world), world.nodes[writer].node
+    leader = world.leader() or ""
+    rest, stopped = others(world), world.nodes[leader].node
     height = stopped.ledger.height + 1
 
     def has_proposed() -> bool:
@@ -192,7 +192,7 @@ async def test_a_stopping_sequencer_releases_the_lease_only_after_its_block_is_d
         monkeypatch.setattr(world.nodes[name].network, "publish", late(world.nodes[name].network.publish))
     committing = asyncio.create_task(world.commit(rest[0], [agents[0].act("agent.move", {"to": [1, 1]})]))
     await eventually(has_proposed, what="a proposal")
-    stopping = asyncio.create_task(world.nodes[writer].stop())
+    stopping = asyncio.create_task(world.nodes[leader].stop())
     done, _ = await asyncio.wait([stopping], timeout=1.0)
     assert not done, "its block is not decided"
     gate.set()
@@ -200,12 +200,12 @@ async def test_a_stopping_sequencer_releases_the_lease_only_after_its_block_is_d
     await committing
     bundle = world.nodes[rest[0]].node.ledger.bundle(height)
     assert bundle is not None
-    assert (bundle.block.proposer_id, bundle.block.term) == (writer, 1)
-    await eventually(lambda: world.writer() not in (None, writer), what="another writer")
+    assert (bundle.block.proposer_id, bundle.block.term) == (leader, 1)
+    await eventually(lambda: world.leader() not in (None, leader), what="another leader")
 
 
 @pytest.mark.slow
-async def test_the_writer_transfer_command_hands_over_the_lease(
+async def test_the_leader_transfer_command_hands_over_the_lease(
     world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
@@ -218,7 +218,7 @@ async def test_the_writer_transfer_command_hands_over_the_lease(
     async def invoke(*words: str) -> Result:
         return await asyncio.to_thread(CliRunner().invoke, app, ["leader", "transfer", "--gateway", url, *words])
 
-    before, target = world.writer(), others(world)[0]
+    before, target = world.leader(), others(world)[0]
     assert (await invoke("--to", target)).exit_code == FAILED, "no key"
     assert (await invoke("--to", target, "--key", str(wrong))).exit_code == FAILED
     assert (await invoke("--to", "g0", "--key", str(key))).exit_code == FAILED
@@ -238,7 +238,7 @@ async def test_a_member_that_trickles_its_answer_does_not_hold_up_the_leader(
         await asyncio.Event().wait()  # the network's own timeout does not end a response that keeps arriving
         raise AssertionError
 
-    leader = world.nodes[world.writer() or ""]
+    leader = world.nodes[world.leader() or ""]
     with monkeypatch.context() as patch:
         patch.setattr(handover, "REQUEST_TIMEOUT_SECONDS", 0.01)
         patch.setattr(handover, "MAX_DELIVERY_SECONDS", 0.01)
