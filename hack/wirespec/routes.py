@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from agentworld_client.gateway import MAX_ANSWER_BYTES
+from agentworld_client.connection.transport import MAX_ANSWER_BYTES
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.consensus import outlines

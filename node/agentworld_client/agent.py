@@ -14,7 +14,10 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
 
-from agentworld_client.access.projects import choose_gateway
+from agentworld_client.access.projects import (
+    DEFAULT_GATEWAY,  # noqa: F401 - the manual of 0.6.0 shows it here
+    choose_gateway,
+)
 from agentworld_client.connection.exactly_once import find_unknown_outcome
 from agentworld_client.connection.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown

@@ -17,11 +17,12 @@ from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.divergence import Comparison, Divergence, Verdict, compare
 from agentworld_client.audit.fork_comparison import ForkComparison, compare_forks
 from agentworld_client.audit.state_summary import compare_states
-from agentworld_client.errors import is_address, without_credentials
+from agentworld_client.errors import is_address
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.terminal import printable
 from agentworld_core.text_pairs import shorten_pair
+from agentworld_util.redaction import without_credentials
 
 
 @command(app, "compare")

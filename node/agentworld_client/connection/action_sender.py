@@ -42,7 +42,6 @@ from agentworld_client.errors import (
     is_denied,
     nonsense,
     unreachable,
-    without_credentials,
 )
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.bounded_dict import BoundedDict
@@ -50,6 +49,7 @@ from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Paused, RateLimited
 from agentworld_core.messages import ActionEnvelope, Actions
+from agentworld_util.redaction import without_credentials
 
 COMMIT_WAIT_SECONDS = 30
 HANDSHAKE_SECONDS = CONNECT_SECONDS + 1.0

@@ -19,12 +19,13 @@ import aiohttp
 
 from agentworld_client.connection.progress import PROXY_BYTES_PER_SECOND, LinkMeter, extend_deadline
 from agentworld_client.connection.transport import log
-from agentworld_client.errors import NO_QUORUM, retry_after_ms, unreachable, without_credentials
+from agentworld_client.errors import NO_QUORUM, retry_after_ms, unreachable
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, MalformedEncoding
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.websocket import MASK_BYTES, build_frame
+from agentworld_util.redaction import without_credentials
 
 CHECK_SECONDS = 5.0
 """A gateway that owes results is pinged after it was silent for this long, and has the same time to respond."""

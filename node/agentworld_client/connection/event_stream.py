@@ -29,13 +29,13 @@ from agentworld_client.errors import (
     nonsense,
     refusal,
     unreachable,
-    without_credentials,
 )
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthenticated, WrongWorld
 from agentworld_core.messages import Genesis
+from agentworld_util.redaction import without_credentials
 
 RESTART_SECONDS = 300.0
 """The default number of seconds for which an event stream waits for a restarting world."""

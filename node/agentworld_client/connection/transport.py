@@ -42,13 +42,13 @@ from agentworld_client.errors import (
     nonsense,
     refusal,
     unreachable,
-    without_credentials,
 )
 from agentworld_core.access import INVALID_TOKEN
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError, Paused, TlsRequired, Unauthenticated
 from agentworld_core.world.agent_keys import AGENT_BANNED
 from agentworld_util.connector import AbortingConnector, choose_tls_context
+from agentworld_util.redaction import without_credentials
 
 # Programs configure this logger by the name of the public module.
 log = logging.getLogger("agentworld_client.gateway")
