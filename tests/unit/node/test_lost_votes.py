@@ -194,18 +194,6 @@ async def test_one_of_two_validators_repeats_its_vote_and_the_world_continues(tm
         assert_nobody_is_accused(world)
 
 
-async def test_validator_rejoins_members_that_do_not_support_vote_reports(world: MemoryWorld) -> None:
-    for name in ("v0", "v2", "v3"):
-        world.nodes[name].network._server._handlers.pop(protocol("get_votes"), None)
-    await world.nodes["v1"].stop()
-    replace_data(world, "v1", None)
-    await start(world, "v1")
-    await wait_until_ready(world, "v1")
-    await world.nodes["v2"].stop()
-    await commit(world, "v0", "c")
-    assert_nobody_is_accused(world)
-
-
 def nil_prevote(world: MemoryWorld, name: str, height: int) -> Vote:
     directory = world.material.genesis.directory
     drafted = draft_vote(

@@ -82,7 +82,7 @@ def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(
 ) -> None:
     assert libp2p_notice() == ""
     monkeypatch.setattr("agentworld_util.extras.find_spec", lambda name: None if name == "libp2p" else name)
-    project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
     command = shlex.split(libp2p_notice().partition(": ")[2])
     assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
