@@ -16,6 +16,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
+from agentworld_client.access.credentials import set_endpoint_finder
 from agentworld_core import native
 
 pytest_plugins = [
@@ -97,6 +98,13 @@ def no_modules_of_ones_own(request: pytest.FixtureRequest) -> Iterator[None]:
         if not request.node.nodeid.startswith(NEED_THE_USERS_CACHE):
             patch.setenv("XDG_CACHE_HOME", str(TESTS.parent / "build/cache"))
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_owner_access_left() -> Iterator[None]:
+    """A command that runs in the test's process makes all its clients act as the owner of local worlds. Undo that."""
+    yield
+    set_endpoint_finder(None)
 
 
 @pytest.fixture(scope="module", params=["Python"] if native.library is None else ["Python", "native"])

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from agentworld.world import World
 from agentworld_cli import owner_access
 from agentworld_cli.app import app
-from agentworld_client.access.credentials import internal_credentials, set_endpoint_finder
+from agentworld_client.access.credentials import internal_credentials
 from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
@@ -44,8 +44,7 @@ def process(tmp_path_factory):
 async def node(process):
     await process.apply()
     await until(process.is_ready, "the node is ready")
-    yield process
-    set_endpoint_finder(None)
+    return process
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,15 +10,9 @@ import pytest
 from agentworld_cli import owner_access
 from agentworld_cli.local_worlds import LocalWorld
 from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_client.access.credentials import find_replacement, set_endpoint_finder
+from agentworld_client.access.credentials import find_replacement
 from agentworld_supervisor.lockfile import SupervisorLock
 from tests.unit.supervisor.fakes import OneMachine, declared, world
-
-
-@pytest.fixture(autouse=True)
-def without_finder() -> Iterator[None]:
-    yield
-    set_endpoint_finder(None)
 
 
 def choose(source: str, **params: object) -> dict[str, object]:
