@@ -90,7 +90,7 @@ def convert_accounts(
     found = {account.agent_id: account for value in values for account in _create_accounts(value, id_claims)}
     if "email" not in id_claims.values() and any("@" in value for value in values):
         claims = " or ".join(dict.fromkeys(id_claims.values()))
-        errors.print(f"note: players are identified by the claim {claims}, not by the claim email", markup=False)
+        errors.print(f"note: players are identified by the claim {claims}, not by the claim email")
     wanted = {name for name in names if is_provider_id(name) and name not in found}
     if wanted or not names:
         for account in parse_accounts(read_logs()):
@@ -106,7 +106,7 @@ def convert_accounts(
         print_rows([column.capitalize() for column in columns], cells, empty="No account was found.")
         if unknown:
             remedy = "Add --file with the accounts that may play, to search among them"
-            errors.print(f"No log names the account of {', '.join(unknown)}. {remedy}.", markup=False)
+            errors.print(f"No log names the account of {', '.join(unknown)}. {remedy}.")
 
     document = {"accounts": [dict(zip(columns, row, strict=True)) for row in rows], "unknown": unknown}
     return Answer(document, show, exit_code=1 if unknown else 0)

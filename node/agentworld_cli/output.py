@@ -1,15 +1,19 @@
 """Text output of commands with rich: consoles, tables, errors and the formatting of values.
 
-Values may come from untrusted agents and nodes, so cells are never interpreted as markup, and control characters are
-escaped.
+People compare and paste the keys, hashes, links, paths and commands in this output, so the two consoles print a string
+as it is. They interpret no markup and no emoji codes, such as the ``:CD:`` in a fingerprint, and they leave the
+wrapping to the terminal. Styles are passed as ``Text``. Values may come from untrusted agents and nodes, so control
+characters are escaped, and so are the line breaks in a cell.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import rich.text
@@ -19,7 +23,8 @@ from rich.text import Text
 from agentworld_cli.formats import Output
 from agentworld_client.scripts.fuel_advice import with_remedy
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.terminal import visible
+from agentworld_core.terminal import printable, visible
+from agentworld_core.text_pairs import cut_after
 from agentworld_node.util.logs import PlainFormatter
 from agentworld_util.clock import format_utc
 from agentworld_util.redaction import redact_urls
@@ -36,8 +41,16 @@ rich.text.strip_control_codes = visible  # type: ignore[attr-defined, assignment
 if logging.lastResort is not None:  # This handler prints the warnings of commands that do not configure logging.
     logging.lastResort.setFormatter(PlainFormatter())
 
-console = Console(highlight=False, soft_wrap=True, width=None if sys.stdout.isatty() else PIPE_WIDTH)
-errors = Console(stderr=True, highlight=False, soft_wrap=True)
+_create_console = partial(Console, markup=False, emoji=False, highlight=False, soft_wrap=True)
+console = _create_console(width=None if sys.stdout.isatty() else PIPE_WIDTH)
+errors = _create_console(stderr=True)
+
+_SEPARATORS = re.compile(r"[\t\n\r\u2028\u2029]")
+
+
+def labeled(label: str, style: str, text: str) -> Text:
+    """Return a line that starts with a label in a style, such as a yellow "note"."""
+    return Text.assemble((label, style), " ", text)
 
 
 def print_pairs(title: str, pairs: Iterable[tuple[str, object]]) -> None:
@@ -45,8 +58,8 @@ def print_pairs(title: str, pairs: Iterable[tuple[str, object]]) -> None:
 
     Lines are neither wrapped nor truncated, so values can be copied intact from a narrow terminal.
     """
-    console.print(Text(title, "italic"))
-    console.print(_align([[Text(name, "bold"), _cell(value)] for name, value in pairs]))
+    console.print(_cell(title, "italic"))
+    console.print(_align([[_cell(name, "bold"), _cell(value)] for name, value in pairs]))
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str = "") -> None:
@@ -59,7 +72,7 @@ def print_rows(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empt
 
 def rows_text(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Text:
     """Format a table with a header as rich text. A cell that is already a Text keeps its style."""
-    return _align([[Text(column, "bold") for column in columns], *(list(map(_cell, row)) for row in rows)])
+    return _align([[_cell(column, "bold") for column in columns], *(list(map(_cell, row)) for row in rows)])
 
 
 def _align(rows: Sequence[Sequence[Text]]) -> Text:
@@ -92,7 +105,7 @@ def print_error(error: AgentWorldError, output: Output) -> None:
 
 def print_warning(message: str) -> None:
     """Print a warning on standard error."""
-    errors.print(Text.assemble(("warning", "yellow"), f" {message}"))
+    errors.print(labeled("warning", "yellow", message))
 
 
 def roles_text(roles: Iterable[str]) -> str:
@@ -101,9 +114,9 @@ def roles_text(roles: Iterable[str]) -> str:
 
 
 def value_text(value: Any, *, limit: int | None = 400) -> str:
-    """Format a value as one line of JSON, or a string as it is, truncated to ``limit`` characters."""
+    """Format a value as one line of JSON, or a string as it is, truncated to about ``limit`` characters."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
-    return text if limit is None or len(text) <= limit else text[: limit - 1] + "…"
+    return text if limit is None or len(text) <= limit else cut_after(text, limit - 1)
 
 
 def outcome_text(receipt: Mapping[str, Any]) -> str:
@@ -113,16 +126,13 @@ def outcome_text(receipt: Mapping[str, Any]) -> str:
     return "; ".join(["ok", *results]) if receipt["ok"] else with_remedy(refusal)
 
 
-def _cell(value: object) -> Text:
-    """Convert a value to a table cell without interpreting markup. None becomes a dash."""
-    return value if isinstance(value, Text) else Text("-" if value is None else str(value))
+def _cell(value: object, style: str = "") -> Text:
+    """Convert a value to a table cell. None becomes a dash. A line break is escaped, because it would forge a row."""
+    cell = value if isinstance(value, Text) else Text("-" if value is None else str(value), style)
+    escaped = _SEPARATORS.sub(lambda found: printable(found[0]), cell.plain)
+    return cell if escaped == cell.plain else Text(escaped, cell.style)
 
 
 def format_time(milliseconds: int) -> str:
     """Format a Unix time in milliseconds for display. Returns a dash for 0, which means never."""
     return format_utc(milliseconds) if milliseconds else "-"
-
-
-def brief_text(value: Any, limit: int = 66) -> str:
-    """Format a value for a narrow table cell: truncated to ``limit`` characters, with line breaks escaped."""
-    return value_text(value, limit=limit).replace("\n", r"\n")

@@ -85,9 +85,9 @@ async def describe_revoked(agent_ids: Sequence[str], node: AbstractContextManage
                 for agent_id in agent_ids:
                     registered[agent_id] = (await read_agent(client, agent_id)).has_registered
     except AgentWorldError as error:
-        errors.print(f"warning: check the spelling of the IDs, which could not be looked up: {error}", markup=False)
+        errors.print(f"warning: check the spelling of the IDs, which could not be looked up: {error}")
     if unknown := [agent_id for agent_id, has_registered in registered.items() if not has_registered]:
-        errors.print(f"warning: no agent has registered as {', '.join(unknown)}. Check the spelling", markup=False)
+        errors.print(f"warning: no agent has registered as {', '.join(unknown)}. Check the spelling")
     return [{"agent": agent_id, "registered": registered.get(agent_id)} for agent_id in agent_ids]
 
 

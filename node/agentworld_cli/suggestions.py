@@ -35,4 +35,17 @@ def format_command(*arguments: object, gateway: str | None = None, key: Path | N
         variable = f"AGENTWORLD_GATEWAY={shlex.quote(str(gateway))} "
     elif gateway not in default_gateways:
         options += ["--gateway", without_token(str(gateway))]
-    return variable + shlex.join(["agentworld", *map(str, (*arguments, *options))])
+    return variable + " ".join(_quote(str(word)) for word in ("agentworld", *arguments, *options))
+
+
+def _quote(word: str) -> str:
+    """Quote a word for a shell. A character that a terminal would not show is written as its bytes, in ``$'…'``."""
+    if word.isprintable():
+        return shlex.quote(word)
+    escaped = (
+        character
+        if character.isprintable() and character not in "'\\"
+        else "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))
+        for character in word
+    )
+    return f"$'{''.join(escaped)}'"

@@ -54,7 +54,7 @@ def print_verification_report(report: VerificationReport, *, pinned: bool) -> No
     if (omitted := len(changes) - MAX_PRINTED_KEY_CHANGES) > 0:
         console.print(f"{omitted} earlier key changes are omitted; --output json lists all")
     for change in changes[-MAX_PRINTED_KEY_CHANGES:]:
-        console.print(_describe_key_change(change), markup=False)
+        console.print(_describe_key_change(change))
 
 
 def _describe_key_change(change: KeyChange) -> str:

@@ -10,14 +10,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
-from rich.live import Live
-from rich.markup import escape
 from rich.text import Text
 
 from agentworld_cli.formats import print_json
+from agentworld_cli.live_text import LiveText
 from agentworld_cli.local_worlds import world_arguments
-from agentworld_cli.output import console, print_pairs, rows_text
+from agentworld_cli.output import console, labeled, print_pairs, rows_text
 from agentworld_client.nodes.disk_time import WARNING_SECONDS, describe_time_left
 from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_control.conditions import RULES_FAILING
@@ -51,21 +49,11 @@ _STYLES = {
 }
 
 
-class _Wrapped:
-    """A rich renderable that wraps long lines, which a live display would otherwise cut at the terminal's edge."""
-
-    def __init__(self, renderable: RenderableType):
-        self._renderable = renderable
-
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        yield from console.render(self._renderable, options.update(no_wrap=False, overflow="fold"))
-
-
 class LiveView:
     """A table of the world's nodes that is redrawn in place, with the most recent changes below it."""
 
     def __init__(self) -> None:
-        self._live = Live(console=console, refresh_per_second=4)
+        self._live = LiveText(console)
         self._events: list[str] = []
         self._last: WorldState | None = None
 
@@ -83,7 +71,7 @@ class LiveView:
             self._events += [f"{now} {line}" for line in describe_changes(self._last, state)]
             del self._events[:-MAX_SHOWN_EVENTS]
         self._last = state
-        self._live.update(_Wrapped(Group(world_table(state), *(Text(line, style="dim") for line in self._events))))
+        self._live.show(Text("\n").join([world_table(state), *(Text(line, style="dim") for line in self._events)]))
 
 
 class PlainView:
@@ -141,7 +129,7 @@ def headline(state: WorldState) -> str:
     return ", ".join(parts)
 
 
-def world_table(state: WorldState) -> Group:
+def world_table(state: WorldState) -> Text:
     """Return a world's headline with tables of its nodes, the other parties' validators and its WorldModules."""
     title = Text(f"World {state.world}: {phase_text(state.phase)}, {headline(state)}", style="bold")
     rows = [
@@ -179,7 +167,7 @@ def world_table(state: WorldState) -> Group:
     ]
     if modules:
         tables.append(rows_text(["Module", "Phase", "Version", "Source", "Built by", "Since height", ""], modules))
-    return Group(title, *tables)
+    return Text("\n").join([title, *tables])
 
 
 def _module_remark(module: ModuleState) -> str:
@@ -194,16 +182,16 @@ def _print_disk(seconds_left: int | None) -> None:
         console.print(f"disk {text}")
     elif seconds_left < WARNING_SECONDS:
         remedy = "expand the volume (and spec.storage.maxBlobBytes, if set), or enable spec.storage.pruneToBucket"
-        console.print(f"[yellow]disk[/] {text}; {remedy}")
+        console.print(labeled("disk", "yellow", f"{text}; {remedy}"))
     else:
-        console.print(f"[green]disk[/] {text}")
+        console.print(labeled("disk", "green", text))
 
 
 def print_world(state: WorldState) -> None:
     """Print the full status of a world: nodes, keys, revocations, backup, share links, problems and notes."""
     console.print(world_table(state))
     if state.progress and not state.stalled:  # A stall is reported in the notes instead, with its reason.
-        console.print(f"[green]progress[/] {escape(state.progress)}")
+        console.print(labeled("progress", "green", state.progress))
     _print_engines(state)
     if state.keys:
         console.print(rows_text(["Key", "Signs for", "Generation", "Key ID", "State", ""], key_rows(state)))
@@ -218,28 +206,28 @@ def print_world(state: WorldState) -> None:
     _print_disk(state.storage.seconds_left)
     print_access(state)
     if command := observe_command(state):
-        console.print(f"to observe: {command}", markup=False)
+        console.print(f"to observe: {command}")
     print_links(state, qr_code=False)
     for module in state.modules:
         for change in module.for_clients:
-            console.print(f"for clients: {change}", markup=False)
+            console.print(f"for clients: {change}")
     for problem in (*state.problems, *state.describe_resources("Stalled")):
-        console.print(f"[red]problem[/] {escape(problem)}")
+        console.print(labeled("problem", "red", problem))
     pending = [*state.describe_resources("Waiting"), *state.describe_resources("Progressing")]
     for note in (*state.notes, *pending, *state.describe_unregistered(), *state.describe_warnings()):
-        console.print(f"[yellow]note[/] {escape(note)}")
+        console.print(labeled("note", "yellow", note))
     if state.undeclared_modules:
-        console.print(f"[yellow]note[/] {escape(describe_undeclared(state.undeclared_modules))}")
+        console.print(labeled("note", "yellow", describe_undeclared(state.undeclared_modules)))
 
 
 def _print_backup(state: WorldState) -> None:
     if (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in state.storage.bucket_problem:
         recovery_point_ms = state.storage.recovery_point_ms
         suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
-        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}{suffix}")
+        console.print(labeled("backup", "green", f"the bucket has all blocks up to {bucket_height}{suffix}"))
     if blocks := state.storage.bucket_needed_blocks:
         progress = describe_backfill(blocks, state.storage.bucket_needed_ms)
-        console.print(f"[yellow]history[/] the bucket is still needed: {progress}")
+        console.print(labeled("history", "yellow", f"the bucket is still needed: {progress}"))
 
 
 def describe_backfill(blocks: int, time_ms: int) -> str:
@@ -257,7 +245,7 @@ def _print_engines(state: WorldState) -> None:
     if not any(validators):
         return
     for engine, names in validators.items():
-        console.print(f"[bold]engine[/] {escape(engine or 'not reported')}: {escape(', '.join(names))}")
+        console.print(labeled("engine", "bold", f"{engine or 'not reported'}: {', '.join(names)}"))
 
 
 def _agent_key_rows(state: WorldState) -> list[tuple[object, ...]]:

@@ -35,7 +35,7 @@ async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> 
         for status in statuses:
             for sink in status.alerts.sinks:
                 if sink.error:
-                    console.print(f"{status.node_id} cannot reach {sink.name}: {sink.error}", markup=False)
+                    console.print(f"{status.node_id} cannot reach {sink.name}: {sink.error}")
 
     return Answer(document, print_text)
 

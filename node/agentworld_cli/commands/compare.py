@@ -9,7 +9,7 @@ from rich.text import Text
 
 from agentworld_cli.app import NOT_VERIFIED, Answer, app, command
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, SourceOption
-from agentworld_cli.output import brief_text, console, outcome_text, print_pairs, print_rows, value_text
+from agentworld_cli.output import console, outcome_text, print_pairs, print_rows, value_text
 from agentworld_cli.progress import Advance, catch_up, progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_cli.value_changes import format_json
@@ -134,7 +134,7 @@ def _print_outcome(outcome: dict[str, Any] | None, names: tuple[str, str]) -> No
             lines.append((Text(title, "bold"), "", ""))
         for field in part.get("numbers", ()):
             sums = [stats and "total {sum}, range {least} to {most}".format(**stats) for stats in field["values"]]
-            lines.append((f"  {brief_text('.'.join(field['path']) or 'value')}", *sums))
+            lines.append((f"  {'.'.join(field['path']) or 'value'}", *sums))
         for item in part["differences"]:
             name = printable(f"{item['key']} {'.'.join(item['path'])}".strip() or "entire value")
             lines.append((f"  {name}", *_format_sides(item)))
@@ -151,7 +151,7 @@ def _print_outcome(outcome: dict[str, Any] | None, names: tuple[str, str]) -> No
 def _format_sides(difference: dict[str, Any]) -> list[str | None]:
     """Format the two values of a difference for narrow columns, so that they never look the same."""
     if "one" not in difference or "other" not in difference:
-        return [brief_text(difference[side], 48) if side in difference else None for side in ("one", "other")]
+        return [value_text(difference[side], limit=48) if side in difference else None for side in ("one", "other")]
     values = difference["one"], difference["other"]
     one, other = (printable(value_text(value, limit=None)) for value in values)
     if one == other:  # such as the number 1 and the string "1"

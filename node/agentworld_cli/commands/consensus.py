@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from rich.markup import escape
-
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.local_worlds import node_url
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node
-from agentworld_cli.output import console, print_pairs, print_rows
+from agentworld_cli.output import console, labeled, print_pairs, print_rows
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.consensus.status import IDLE
 
@@ -42,7 +40,7 @@ def _print_status(status: Mapping[str, Any]) -> None:
     else:
         style, label = "yellow", "deciding"
     waited = f" (for {_format_seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
-    console.print(f"[{style}]{label}[/] {escape(verdict['message'])}{waited}")
+    console.print(labeled(label, style, f"{verdict['message']}{waited}"))
     print_pairs(f"World {status['world_id']}, as seen by {status['node_id']}", _status_pairs(status))
     if status["validators"]:
         rows = [_validator_row(item) for item in status["validators"]]

@@ -12,7 +12,7 @@ import typer
 from agentworld_cli.alert_requests import send_alerts_command, validator_urls
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
-from agentworld_cli.output import console, errors, format_time, print_pairs, print_rows
+from agentworld_cli.output import console, errors, format_time, labeled, print_pairs, print_rows
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.alerts.commands import DROP, REPLAY
@@ -47,9 +47,8 @@ async def list_letters(
             all_letters += [{"node_id": status.node_id, **letter} for letter in letters[:count]]
             if len(letters) > count:
                 page_note = f"{count} of {status.alerts.dead} dead letters of {status.node_id}"
-                errors.print(
-                    f"[yellow]note[/] showing {page_note}; use `--after {letters[-2]['number']}` for the next page"
-                )
+                hint = f"use `--after {letters[-2]['number']}` for the next page"
+                errors.print(labeled("note", "yellow", f"showing {page_note}; {hint}"))
     columns = ["Validator", "Number", "Since", "Code", "Node", "Sink", "Attempts", "Last error"]
     rows = [
         [

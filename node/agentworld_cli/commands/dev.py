@@ -308,5 +308,5 @@ async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, sho
         if had_secrets is None and should_print:
             print_links(replace(state, may_have_secrets=has_secrets or state.may_have_secrets))
         elif state.shared and has_secrets and had_secrets is False:
-            console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow", markup=False)
+            console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow")
         had_secrets = has_secrets

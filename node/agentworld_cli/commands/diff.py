@@ -10,7 +10,7 @@ from rich.text import Text
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.debug.target import replace_time, resolve_target
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
-from agentworld_cli.output import console, value_text
+from agentworld_cli.output import console, labeled, value_text
 from agentworld_cli.progress import catch_up, progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_cli.value_changes import describe_change, field_path, format_json
@@ -74,13 +74,15 @@ async def diff(
 
     def print_text() -> None:
         shown = [item for item in changes.keys if everything or item.group not in _INTERNAL_GROUPS]
-        console.print(f"[bold]Height {start} to {end}[/]: state root {changes.from_root} to {changes.to_root}")
+        console.print(
+            labeled(f"Height {start} to {end}:", "bold", f"state root {changes.from_root} to {changes.to_root}")
+        )
         for item in shown:
             _print_change(item, max_lines=None if everything else MAX_LINES_PER_KEY)
         if not changes.keys:
             console.print("nothing changed")
         if hidden := len(changes.keys) - len(shown):
-            console.print(f"[dim]and {hidden} internal keys, such as counters; use --all to show them[/]")
+            console.print(f"and {hidden} internal keys, such as counters; use --all to show them", style="dim")
 
     return Answer(changes.as_dict(), print_text)
 
@@ -108,7 +110,7 @@ def _print_change(item: KeyChange, *, max_lines: int | None) -> None:
     for line in lines[:max_lines]:
         console.print(Text(f"    {printable(line)}"))
     if max_lines is not None and len(lines) > max_lines:
-        console.print(f"    [dim]and {len(lines) - max_lines} more fields; use --all to show them[/]")
+        console.print(f"    and {len(lines) - max_lines} more fields; use --all to show them", style="dim")
 
 
 def _describe_values(item: KeyChange, *, limit: int | None) -> list[str]:

@@ -17,7 +17,7 @@ import typer
 from agentworld_cli.app import FAILED, Answer, command, command_group
 from agentworld_cli.governance.directory_diff import diff_directories, difference_rows
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
-from agentworld_cli.output import console, print_pairs, print_rows
+from agentworld_cli.output import console, labeled, print_pairs, print_rows
 from agentworld_cli.progress import progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_client.audit.verifier import VerificationReport, Verifier
@@ -135,7 +135,7 @@ async def verify(
         console.print(f"Validators that could sign at height {verified_height}:")
         _print_directory(scheduled)
         for sentence in proof:
-            console.print(f"[green]checked[/] {sentence}")
+            console.print(labeled("checked", "green", sentence))
 
     return Answer(
         {"height": verified_height, **_directory_document(scheduled), "signers": report.signers, "proof": proof},

@@ -59,7 +59,7 @@ async def _stop(world_dir: Path, takeover: asyncio.Event, *, skip_takeover: bool
     def announce(note: str) -> None:
         loop.add_signal_handler(signal.SIGINT, stopping.cancel)
         takeover.set()
-        errors.print(note, markup=False)
+        errors.print(note)
 
     stopping = asyncio.create_task(stop_world(world_dir, skip_takeover=skip_takeover, on_takeover=announce))
     await asyncio.wait([stopping])

@@ -45,7 +45,6 @@ async def import_(
             f"inspect it: agentworld inspect state meta --source {shlex.quote(str(data))}\n"
             "no blocks can be added because an archive contains no keys;"
             " to resume a world, run `agentworld up` with its original data directory",
-            markup=False,
         )
 
     return Answer(report.as_dict(), print_text)

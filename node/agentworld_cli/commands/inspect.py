@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from rich.markup import escape
 
 from agentworld_cli.app import Answer, command, command_group
 from agentworld_cli.debug.target import replace_time
@@ -17,7 +16,7 @@ from agentworld_cli.formats import print_line
 from agentworld_cli.history_options import find_height, find_heights, is_time, is_unix_time, parse_moment, print_note
 from agentworld_cli.json_values import HEX, render
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, PlayerKey, SourceOption
-from agentworld_cli.output import console, print_pairs, print_rows, value_text
+from agentworld_cli.output import console, labeled, print_pairs, print_rows, value_text
 from agentworld_cli.own_agent import connect_agent, connect_as_player, require_agent_of_token
 from agentworld_cli.progress import catch_up, progress_bar
 from agentworld_cli.sources import open_source
@@ -423,7 +422,7 @@ def _value_answer(document: dict[str, Any], *, extra: Sequence[tuple[str, str]] 
     pairs = list(value.items()) if isinstance(value, dict) else [("value", value)]
     pairs += [("height", document["height"]), ("state root", document["state_root"])]
     shown = [*extra, *((str(name), _format_value(item)) for name, item in pairs)]
-    return _answer_with_proof(document, lambda: print_pairs(escape(document["key"]), shown))
+    return _answer_with_proof(document, lambda: print_pairs(document["key"], shown))
 
 
 async def _module_state_answer(location: str, genesis_hash: str | None, module_id: str, height: int | None) -> Answer:
@@ -474,8 +473,8 @@ def _answer_with_proof(document: dict[str, Any], show: Callable[[], None]) -> An
     def print_text() -> None:
         show()
         for sentence in document["proof"]:
-            console.print(f"[green]checked[/] {escape(sentence)}")
+            console.print(labeled("checked", "green", sentence))
         if not document["proof"]:
-            console.print("[yellow]not verified[/] the node reported this data without a proof")
+            console.print(labeled("not verified", "yellow", "the node reported this data without a proof"))
 
     return Answer(document, print_text)

@@ -256,7 +256,9 @@ async def _print_renewed_tokens(agents: list[ConnectedAgent], output: Output) ->
 
 def _print_stdio_hint() -> None:
     if sys.stdin.isatty():
-        errors.print("[dim]waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0[/]")
+        errors.print(
+            "waiting for an MCP client on standard input; to serve over HTTP instead, add --http 0", style="dim"
+        )
 
 
 def _print_token_files(url: str, files: dict[str, str], output: Output) -> None:

@@ -127,7 +127,7 @@ def build(
         shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in summary.items()}
         print_pairs(str(manifest["module_id"]), [(name.replace("_", " "), value) for name, value in shown.items()])
         for warning in warnings:
-            errors.print(f"warning: {warning}", markup=False)
+            errors.print(f"warning: {warning}")
         print_line(f"next: {format_command('module', 'publish', file)}")
 
     return Answer(summary | {"warnings": [item.to_json() for item in warnings]}, print_text)
@@ -491,7 +491,7 @@ def _print_modules(modules: list[dict[str, Any]]) -> None:
         if calls := item["failed_calls"]:
             message = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, most recently at height"
             reason = ": ".join(filter(None, [calls[-1]["code"], with_remedy(calls[-1]["detail"])]))
-            console.print(f"{item['module_id']}: {message} {calls[-1]['height']}: {reason}", markup=False)
+            console.print(f"{item['module_id']}: {message} {calls[-1]['height']}: {reason}")
 
 
 async def _fetch_failed_calls(client: GatewayClient) -> dict[str, list[dict[str, Any]]]:

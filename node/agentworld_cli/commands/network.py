@@ -120,10 +120,10 @@ async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answe
 
     def show() -> None:
         for finding in problems:
-            console.print(f"{finding.cause}; {finding.remedy}", markup=False)
+            console.print(f"{finding.cause}; {finding.remedy}")
         if peer_report is None:
             summary = "" if problems else f"no problems found in the status of {status.node_id}; "
-            console.print(f"{summary}{_PEERS_NOT_CHECKED}", markup=False)
+            console.print(f"{summary}{_PEERS_NOT_CHECKED}")
         elif not problems:
             connected = sum(peer["connected"] for peer in peer_report["peers"])
             console.print(f"no problems found; {status.node_id} is connected to {connected} peers")

@@ -100,7 +100,7 @@ async def observe(
             if once:
                 report = await running.sync()
                 return Answer(dataclasses.asdict(report), lambda: _print_report(world, report))
-            errors.print(f"serving world {world} and its web UI at {running.url}", markup=False)
+            errors.print(f"serving world {world} and its web UI at {running.url}")
             async for report in running.follow():
                 _print_head(report, output)
     except asyncio.CancelledError:

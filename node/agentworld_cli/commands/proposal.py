@@ -299,7 +299,7 @@ async def _state_answer(governor: Governor, number: int, key: Path | None, gatew
     def print_text() -> None:
         console.print(f"proposal {number} is {record.state}")
         for line in describe_key_changes(changes):
-            console.print(f"  it {line}", markup=False)
+            console.print(f"  it {line}")
         _print_next_step(number, record, directory, key=key, gateway=gateway)
 
     return Answer({"proposal": number, "state": record.state}, print_text)
@@ -331,14 +331,14 @@ def _print_report(report: dict[str, Any]) -> None:
     _print_changes(report["changes"])
     print_warnings(report["warnings"])
     for item in report["errors"]:
-        console.print(f"  error: {item['code']} {item['path']}: {item['message']}", markup=False)
+        console.print(f"  error: {item['code']} {item['path']}: {item['message']}")
 
 
 def _print_changes(lines: list[str]) -> None:
     for line in lines:
-        console.print(f"  would change: {line}", markup=False)
+        console.print(f"  would change: {line}")
 
 
 def _print_client_changes(lines: list[str]) -> None:
     for line in lines:
-        console.print(f"  for clients: {line}", markup=False)
+        console.print(f"  for clients: {line}")

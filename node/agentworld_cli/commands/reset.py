@@ -77,7 +77,6 @@ def _confirm(world: LocalWorld) -> None:
         f"World {world.name} in {world.folder}{', which is running,' if world.running else ''} will be reset.\n"
         f"This permanently deletes its genesis, the blocks of its {node_count} nodes, and its {key_count} private keys,"
         " including the governance keys.\nIts manifests and your agents' keys are kept.",
-        markup=False,
     )
     refusal = "nothing was deleted"
     try:

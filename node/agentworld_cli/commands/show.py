@@ -47,9 +47,9 @@ async def show(
         if is_pipe:
             return
         if height == last:
-            errors.print(f"[dim]all {last} blocks are replayed[/]")
+            errors.print(f"all {last} blocks are replayed", style="dim")
         elif height == 0:
-            errors.print(f"[dim]replaying {last} blocks; until then, the web UI shows only a part of them[/]")
+            errors.print(f"replaying {last} blocks; until then, the web UI shows only a part of them", style="dim")
 
     try:
         await playback.show(

@@ -7,12 +7,11 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.markup import escape
 
 from agentworld.sources import open_source
 from agentworld_cli.app import FAILED, NOT_VERIFIED, Answer, command, command_group
 from agentworld_cli.options import NODE_DATA
-from agentworld_cli.output import console, print_pairs, print_rows
+from agentworld_cli.output import console, labeled, print_pairs, print_rows
 from agentworld_cli.suggestions import format_command
 from agentworld_cli.verification import new_sandbox
 from agentworld_node.config_files import read_genesis
@@ -112,7 +111,7 @@ async def repair(
         else:
             console.print("nothing was repaired")
         for note in report.notes:
-            console.print(f"[yellow]note[/] {escape(note)}")
+            console.print(labeled("note", "yellow", note))
         _print_check_report(report.after, data)
 
     return Answer(report.as_dict(), print_text, exit_code=0 if report.after.is_intact else NOT_VERIFIED)
@@ -146,7 +145,9 @@ def gc(
         )
         if report.is_over_limit:
             console.print(
-                f"[yellow]over the limit[/]: the remaining blobs are all needed, and exceed {max_bytes} bytes"
+                labeled(
+                    "over the limit:", "yellow", f"the remaining blobs are all needed, and exceed {max_bytes} bytes"
+                )
             )
 
     return Answer(report.as_dict(), print_text, exit_code=FAILED if report.is_over_limit else 0)
@@ -196,7 +197,9 @@ def add(
         pairs = [("item", _describe_pin(pinned)), ("hash", pinned.pin.hash), ("protected blobs", pinned.blobs)]
         print_pairs("Pinned", pairs)
         if pinned.without_snapshot:
-            console.print("[yellow]note[/] the snapshot of this block is no longer stored, and is not part of the pin")
+            console.print(
+                labeled("note", "yellow", "the snapshot of this block is no longer stored, and is not part of the pin")
+            )
 
     return Answer(pinned.as_dict(), print_text)
 
@@ -249,22 +252,25 @@ def _print_check_report(report: CheckReport, data: Path) -> None:
     if count > MAX_SHOWN_FINDINGS:
         console.print(f"and {count - MAX_SHOWN_FINDINGS} more; --output json lists up to a thousand")
     for problem in report.index_problems[:MAX_SHOWN_FINDINGS]:
-        console.print(f"[red]rows[/] {escape(problem)}")
+        console.print(labeled("rows", "red", problem))
     if report.index_problem_count > MAX_SHOWN_FINDINGS:
         console.print(f"and {report.index_problem_count - MAX_SHOWN_FINDINGS} more problems of this kind")
     if report.pool_problem:
         console.print(
-            f"[yellow]pending actions[/] {escape(report.pool_problem)};"
-            " the node will move the file aside at its next start"
+            labeled(
+                "pending actions",
+                "yellow",
+                f"{report.pool_problem}; the node will move the file aside at its next start",
+            )
         )
     if report.log_problem:
-        console.print(f"[red]blocks[/] {escape(report.log_problem)}")
+        console.print(labeled("blocks", "red", report.log_problem))
     if report.votes_problem:
-        console.print(f"[red]votes[/] {escape(report.votes_problem)}")
+        console.print(labeled("votes", "red", report.votes_problem))
     if report.is_intact:
-        console.print("[green]intact[/]: no data is damaged or missing")
+        console.print(labeled("intact:", "green", "no data is damaged or missing"))
     elif report.needs_repair:
-        console.print(f"to repair it: {format_command('store', 'repair', NODE_DATA, data)}", markup=False)
+        console.print(f"to repair it: {format_command('store', 'repair', NODE_DATA, data)}")
 
 
 def _format_amount(amount: Amount) -> str:

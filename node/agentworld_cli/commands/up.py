@@ -126,9 +126,7 @@ def up(
 
 async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Wait until a detached world is running with its modules, and return its state and the notices to show."""
-    state = await until_running(
-        choice.folder, process, choice.folder / OUTPUT_FILE, on_progress=lambda line: errors.print(line, markup=False)
-    )
+    state = await until_running(choice.folder, process, choice.folder / OUTPUT_FILE, on_progress=errors.print)
     manifests = choice.reading.manifests if choice.files else ()
     client = ControlClient(running_supervisor(choice.folder))
     if state.modules or state.agent_keys:
@@ -233,7 +231,7 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
     if output is not Output.json:
         print_line(f"the world has stopped; resume it with: agentworld up {world_arguments(world_dir)}")
     if problem := supervisor.backup_problem:
-        errors.print(describe_kept_data(problem), markup=False)
+        errors.print(describe_kept_data(problem))
 
 
 def _refuse_running(world_dir: Path) -> None:

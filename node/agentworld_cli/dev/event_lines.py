@@ -61,4 +61,4 @@ def print_message(output: Output, document: Any, text: str | Text) -> None:
     if output is Output.json:
         print_json(document)
     else:
-        console.print(text, markup=False)
+        console.print(text)

@@ -282,7 +282,7 @@ class DevSession:
         self._has_explained_fuel = True
         logs = f"{shlex.quote(str(world_dir))}/nodes/*/log"
         message = f"to see the line: grep 'out of fuel' {logs}\nfor more fuel: {self.fuel.how_to_raise}"
-        console.print(message, style="dim", markup=False)
+        console.print(message, style="dim")
 
     def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:
         """Return whether to print an event now, or to suppress it because similar ones were just printed.
@@ -365,7 +365,7 @@ class DevSession:
             return
         if is_first and (example_action := _example_action(module)) and example_action[0] not in self._suggested_kinds:
             self._suggested_kinds.add(example_action[0])
-            console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}", markup=False)
+            console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}")
 
     def _print_warnings(self, found: Sequence[BuildWarning]) -> None:
         for warning in found:

@@ -98,8 +98,8 @@ def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> An
         if state == "prepared":
             _print_warnings(draft)
         if "warning" in summary:
-            console.print(summary["warning"], markup=False)
-        console.print(next_step, markup=False)
+            console.print(summary["warning"])
+        console.print(next_step)
 
     return Answer(summary, print_text, exit_code=exit_code)
 

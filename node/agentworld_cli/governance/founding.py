@@ -107,4 +107,4 @@ def create_wait_reporter() -> Callable[[Draft], None]:
 
 def print_note(line: str) -> None:
     """Print a line on standard error. Standard output is reserved for ``up``, whose output may be JSON."""
-    errors.print(line, markup=False, highlight=False, soft_wrap=True)
+    errors.print(line)

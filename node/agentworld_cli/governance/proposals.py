@@ -55,10 +55,10 @@ def proposed_answer(document: dict[str, Any], key: Path | None, gateway: str) ->
 
 def print_next_command(step: str, number: int, *options: str, key: Path | None, gateway: str) -> None:
     """Print the ``agentworld proposal`` command that runs ``step`` on proposal ``number``."""
-    console.print(f"next: {format_command('proposal', step, number, *options, key=key, gateway=gateway)}", markup=False)
+    console.print(f"next: {format_command('proposal', step, number, *options, key=key, gateway=gateway)}")
 
 
 def print_warnings(warnings: list[dict[str, Any]]) -> None:
     """Print the warnings about a proposal, each with the path of the field that it concerns."""
     for item in warnings:
-        console.print(f"  warning: {item['path']}: {item['message']}", markup=False)
+        console.print(f"  warning: {item['path']}: {item['message']}")

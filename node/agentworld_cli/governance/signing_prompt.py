@@ -44,7 +44,7 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
             genesis = world_files.genesis()
         except InvalidField as error:
             # Damaged files of an unrelated world must not prevent signing.
-            errors.print(f"warning: {error}", markup=False)
+            errors.print(f"warning: {error}")
             continue
         if genesis is None or genesis.world_id != world_id:
             continue
@@ -160,4 +160,4 @@ def _print_changes(rows: list[list[str | None]]) -> None:
 
 
 def _print(line: str) -> None:
-    console.print(printable(line), markup=False)
+    console.print(printable(line))

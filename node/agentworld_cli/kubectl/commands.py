@@ -175,7 +175,7 @@ def run(
     pod = _require_pod(kubectl, world, pods) if node is None else pods[names.index(node)]
     access = find_access(kubectl, resource, pod)
     if access.note and output is not Output.json:
-        errors.print(f"note: {access.note}", markup=False)
+        errors.print(f"note: {access.note}")
     with connect_to_pod(kubectl, access) as url:
         # The command runs in this process, so that the credentials appear in no argument and no environment.
         os.environ["AGENTWORLD_GATEWAY"] = url
@@ -593,4 +593,4 @@ def read_node_logs(kubectl: Kubectl, selector: str) -> Iterator[str]:
             try:
                 yield from kubectl.run("logs", f"pod/{name}", *options).splitlines()
             except AgentWorldError as error:
-                errors.print(f"warning: the accounts in a log of {name} are missing: {error}", markup=False)
+                errors.print(f"warning: the accounts in a log of {name} are missing: {error}")

@@ -88,7 +88,7 @@ def _issue_links(
     applied = next((row for row in conditions_of(world) if row["type"] == reasons.ACCESS_APPLIED), {})
     if applied.get("status") != "True":
         cause = applied.get("message") or "the operator has not reported AccessApplied"
-        errors.print(f"note: the tickets may not work yet: {cause}", markup=False)
+        errors.print(f"note: the tickets may not work yet: {cause}")
     return Answer({"world": name, "tickets": tickets}, lambda: print_tickets(tickets))
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 
-from rich.markup import escape
-
 from agentworld_cli.app import Answer
 from agentworld_cli.formats import print_line
-from agentworld_cli.output import errors
+from agentworld_cli.output import errors, labeled
 from agentworld_supervisor.desired import Outcome
 
 
@@ -30,6 +28,6 @@ def applied_answer(
 def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], suffix: str = "") -> None:
     """Print ``notices`` on standard error, and then one line for each outcome, such as ``world/aurora created``."""
     for notice in notices:
-        errors.print(f"[yellow]note[/] {escape(notice)}")
+        errors.print(labeled("note", "yellow", notice))
     for outcome in outcomes:
         print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{suffix}")

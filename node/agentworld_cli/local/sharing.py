@@ -71,7 +71,7 @@ async def share_with_players(
         if "fingerprint" in links:
             print_certificate_note(links, links["fingerprint"])
         else:
-            console.print(f"Your proxy must forward to {links['to']}", markup=False)
+            console.print(f"Your proxy must forward to {links['to']}")
 
     return Answer({"shared": links, "tickets": tickets}, show)
 

@@ -142,7 +142,6 @@ def check_project(choice: WorldChoice, *, ask: bool) -> None:
     errors.print(
         f"The world {choice.folder.name} was last run from {other}. Its history and keys belong to that project.\n"
         "To create a separate world, change the name in the manifest, or specify a directory with --data.",
-        markup=False,
     )
     if ask and sys.stdin.isatty() and not typer.confirm("Continue and apply these manifests to the existing world?"):
         raise typer.Exit(1)
