@@ -7,13 +7,15 @@
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
  * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
+ * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Waits out a restart of the gateway. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails. Without AGENTWORLD_GATEWAY, the token
+ * of the environment goes only to the default gateway, and to a gateway that another function has already used.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
@@ -312,7 +314,8 @@ export class Prover {
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
  * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
+ * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  */
 export type Credentials = {
     token?: string | (() => string | Promise<string>);

@@ -785,6 +785,7 @@ const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
 const NULL_BODY_STATUSES = [204, 205, 304];
 const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
+const LOCALHOST = ["localhost", "127.0.0.1", "[::1]"];
 const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
@@ -829,9 +830,43 @@ function readClaims(token) {
   }
 }
 
-/** Return a function that returns the environment's token for `url`, or "". It reads a token file at every call. */
-function environmentToken(url) {
+/** Return the host, port and path of the gateway in a URL, which may end with a route. */
+function locateGateway(url) {
+  const { protocol, hostname, port, pathname } = new URL(url);
+  const host = LOCALHOST.includes(hostname) ? "localhost" : hostname;
+  const path = pathname.replace(/\/(v1\/.*|openapi\.json)?$/s, "");
+  return `${host}:${port || (protocol === "https:" ? 443 : 80)}${path}`;
+}
+
+/** Return whether `url` is at a gateway, or at its form with TLS. A proxy can serve other worlds at other paths. */
+function isAtGateway(url, gateway) {
+  const address = gateway.includes("//") ? gateway : `http://${gateway}`;
+  if (!URL.canParse(address) || (/^https:/i.test(address) && !url.startsWith("https:"))) return false;
+  return locateGateway(address) === locateGateway(url);
+}
+
+const namedGateways = new Set(["http://127.0.0.1:8080"]); // the default, and those that the program has passed as one
+
+/**
+ * Return whether the environment's token belongs to the server at `url`. Any other server could use it in its world.
+ *
+ * It belongs to the addresses in AGENTWORLD_GATEWAY, or else to those that the program has passed as a `gateway`.
+ */
+function ownsToken(url, isGateway) {
+  const given = globalThis.process.env.AGENTWORLD_GATEWAY?.trim();
+  if (given) return given.split(",").some((link) => isAtGateway(url, splitTokenLink(link.trim()).address));
+  if (isGateway) namedGateways.add(url.replace(/\/v1\/.*/s, ""));
+  return isGateway || [...namedGateways].some((gateway) => isAtGateway(url, gateway));
+}
+
+/**
+ * Return a function that returns the environment's token for `url`, or "". It reads a token file at every call.
+ *
+ * `isGateway` says that the program has passed the address as a gateway, and not as any URL.
+ */
+function environmentToken(url, isGateway) {
   const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
+  if (!(token || file) || !ownsToken(url, isGateway)) return markFixed(() => "");
   const usesFile = Boolean(file) && !token?.trim();
   const read = () => (usesFile ? readFile(file, "AGENTWORLD_TOKEN_FILE") : (token ?? ""));
   const { pathname } = new URL(url);
@@ -1201,7 +1236,7 @@ function resolveUrl(address) {
  *
  * The URL is at `gateway`, which is the current one of the link's `gateways`.
  */
-function resolveTarget(link, token) {
+function resolveTarget(link, token, isGateway = true) {
   const { address, token: linkToken } = splitTokenLink(link);
   const { gateways, path } = splitGateways(address);
   const url = resolveUrl(gateways.current + path);
@@ -1209,15 +1244,16 @@ function resolveTarget(link, token) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url), gateways, gateway: gateways.current };
+  return { url, token: token ?? linkToken ?? environmentToken(url, isGateway), gateways, gateway: gateways.current };
 }
 
 /** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
-function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal }) {
+function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal, isGateway = true }) {
   gateways.noteStall(gateway, isStalled);
   return gateways.leaveStalled(gateway, (address) =>
     withDeadline(PROBE_TIMEOUT_MS, signal, async (deadline) => {
-      const { url, token: source } = resolveTarget(`${address}/v1/player/world`, token ?? splitTokenLink(link).token);
+      const probe = `${address}/v1/player/world`;
+      const { url, token: source } = resolveTarget(probe, token ?? splitTokenLink(link).token, isGateway);
       const options = { trust: resolveTrust(url, ca, deadline), signal: deadline, read: readJson };
       return (await requestOnce(url, await resolveToken(source), options)).value;
     }),
@@ -1235,10 +1271,10 @@ function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal
  * @type {(link: string, accept: string, options?: Record<string, any>) => Promise<any>}
  */
 async function request(link, accept, { token: tokenOption, ca, patience, onRetry, onAttempt, ...options } = {}) {
-  const { signal, timeoutMs } = options;
+  const { signal, timeoutMs, isGateway } = options;
   const headers = { Accept: accept, ...options.headers };
   for (let wasDenied = false, retries; ; ) {
-    const target = resolveTarget(link, tokenOption);
+    const target = resolveTarget(link, tokenOption, isGateway);
     const { url, token, gateways, gateway } = target;
     retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
     let sentToken, isStalled;
@@ -1255,7 +1291,8 @@ async function request(link, accept, { token: tokenOption, ca, patience, onRetry
     }));
     const { error, cause } = outcome;
     const isAnsweredRead = options.read && !options.method && !cause && isStalled !== undefined;
-    if (isAnsweredRead && (await reportStall(target, isStalled, { link, token: tokenOption, ca, signal }))) continue;
+    const probeOptions = { link, token: tokenOption, ca, signal, isGateway };
+    if (isAnsweredRead && (await reportStall(target, isStalled, probeOptions))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
     if (cause) gateways.failOver(gateway);
@@ -1375,7 +1412,9 @@ function parseDenial(httpStatus, error, url) {
   }
   if (httpStatus === 403 && !TOKEN_REASONS.includes(error.reason)) return null;
   const lacksOption = error.reason === "missing_token" && !url.includes("/invite/"); // a guest needs another link
-  const remedy = lacksOption ? "pass the option token, or set AGENTWORLD_TOKEN" : error.remedy;
+  const remedy = lacksOption
+    ? "pass the option token, or set AGENTWORLD_TOKEN and AGENTWORLD_GATEWAY"
+    : error.remedy;
   return new AccessDenied(inWords({ ...error, remedy }), error);
 }
 
@@ -2537,22 +2576,27 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
  * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
+ * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Waits out a restart of the gateway. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails. Without AGENTWORLD_GATEWAY, the token
+ * of the environment goes only to the default gateway, and to a gateway that another function has already used.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
-  return request(address, "application/json", { signal, token, ca, read: readJson });
+  return request(address, "application/json", { signal, token, ca, read: readJson, isGateway: false });
 }
+
+/** Like `get`, for a route of an address that the program has passed as its gateway. */
+const getRoute = (address, options) => request(address, "application/json", { ...options, read: readJson });
 
 /**
  * Return whether the gateway that serves the reads has last reported a stall, so that its data may be out of date.
@@ -2572,7 +2616,7 @@ const descriptionCache = new Map();
  * @returns {Promise<any>}
  */
 export function description({ gateway = "", signal, token, ca } = {}) {
-  const pending = get(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
+  const pending = getRoute(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
   // Without a description, payloads are not checked here. The world still refuses invalid ones.
   descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
@@ -2622,7 +2666,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
   for (let next = after && tablePrefix + after; next !== null; ) {
     const query = new URLSearchParams({ prefix: tablePrefix + begins, after: next, limit: "256" });
     if (height !== undefined) query.set("height", `${height}`);
-    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
+    const page = await getRoute(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
     ({ height, next } = page);
     for (const { key, value_cbor: row } of page.entries) yield [key.slice(tablePrefix.length), decode(unhex(row))];
   }
@@ -2978,7 +3022,7 @@ export class Prover {
    * @returns {Promise<Bundle | null>}
    */
   async head() {
-    const { head } = await get(`${this.gateway}v1/status`, this.#credentials);
+    const { head } = await getRoute(`${this.gateway}v1/status`, this.#credentials);
     return head.height ? this.block(head.height) : null;
   }
 
@@ -3005,7 +3049,7 @@ export class Prover {
   async value(key, height) {
     const path = key.split("/").map(encodeURIComponent).join("/");
     const query = `proof=1${height ? `&height=${height}` : ""}`;
-    const response = await get(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
+    const response = await getRoute(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
     const bundle = await this.block(height ?? response.height);
     const { nodes } = decodeMessage("state_proof", unhex(response.proof));
     const encoded = verifyStateProof(bundle.block.state_root, utf8.encode(key), nodes);

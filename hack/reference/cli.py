@@ -48,7 +48,7 @@ _INPUT_FORMATS = """\
 
 ENVIRONMENT = {
     "AGENTWORLD_GATEWAY": "Default of `--gateway`.",
-    "AGENTWORLD_TOKEN": "The bearer token for a world with access control. It is not sent to a share link.",
+    "AGENTWORLD_TOKEN": "The bearer token of a world. It goes only to `AGENTWORLD_GATEWAY`, or else to `--gateway`.",
     "AGENTWORLD_TOKEN_FILE": "A file with that token, read again when it changes. `AGENTWORLD_TOKEN` takes precedence.",
     "AGENTWORLD_CA_FILE": "A PEM file with CAs that are trusted for `https://` gateways, in addition to the system's.",
     "AGENTWORLD_DATA": "Default of `--data`, the data directory of a world. `agentworld fork` ignores it.",

@@ -30,11 +30,12 @@ from typer.core import TyperCommand, TyperGroup
 from agentworld_cli.error_handler import guarded
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.local_worlds import explain_unreachable, print_note
-from agentworld_cli.options import OutputOption
+from agentworld_cli.options import OutputOption, gateway_of
 from agentworld_cli.registry import GUESSES, MODULES, MORE_SECTIONS, SECTIONS, SUMMARIES
 from agentworld_cli.release import checked_version, print_version
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from agentworld_client.access.projects import DATA_VARIABLE, selected_world_dir
+from agentworld_client.access.token_scope import command_gateway
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_util.redaction import redact_urls
@@ -77,7 +78,8 @@ class Command(TyperCommand):
                 _print_failure(error, Output(ctx.params["output"]))
                 raise typer.Exit(_exit_code(error)) from None
             choose_access(ctx)
-        return super().invoke(ctx)
+        with command_gateway(gateway_of(ctx.params)):
+            return super().invoke(ctx)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the parts of the usage line after the command name, with optional arguments in brackets."""

@@ -6,8 +6,9 @@ to import.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -23,6 +24,11 @@ NODE_DATA = "--node-data"
 def parse_hash(text: str, *, field: str) -> str:
     """Validate a hash that the user typed or pasted, and return it trimmed and in lowercase. Raises InvalidField."""
     return check_hash(text.strip().lower(), field=field)
+
+
+def gateway_of(params: Mapping[str, Any]) -> str:
+    """Return the comma-separated gateway addresses of a command, or an empty string if it chooses a world itself."""
+    return ",".join(params["gateways"]) if "gateways" in params else params.get("gateway", DEFAULT_GATEWAY) or ""
 
 
 # Options for reaching a node, for the output, and for selecting an agent or a local world.

@@ -2,21 +2,22 @@
 
 A user who can read the world directory already controls the world. Commands therefore need no token, and send their
 requests to the nodes' internal ports. They still show and accept the client address, so that their output stays useful
-to other clients. With a token in the environment or with ``--gateway``, a command is an ordinary client instead.
+to other clients. With a token in the environment or with ``--gateway``, a command is an ordinary client of its gateway
+instead. The token goes to no other address, so the command reaches any other local node as the owner.
 """
 
 from __future__ import annotations
 
 import functools
-import os
 import time
 from pathlib import Path
 from typing import Any
 
 from agentworld_cli.local_worlds import candidate_dirs, local_worlds, loopback_port, node_dir_for_port
-from agentworld_cli.options import DEFAULT_GATEWAY
-from agentworld_client.access.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
+from agentworld_cli.options import DEFAULT_GATEWAY, gateway_of
+from agentworld_client.access.credential_lookup import has_token_variable
 from agentworld_client.access.credentials import Endpoint, internal_credentials, set_endpoint_finder
+from agentworld_client.access.token_scope import environment_gateway, is_gateway
 from agentworld_core.access import ACCESS_FILE, AccessPolicy
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.text_input import parse_json
@@ -33,12 +34,20 @@ def choose_access(context: Any) -> None:
     """Decide from a command's parsed options and the environment whether it acts as the owner of local worlds."""
     option = "gateways" if "gateways" in context.params else "gateway"
     source = getattr(context.get_parameter_source(option), "name", "")
-    has_token = any(os.environ.get(name, "").strip() for name in (TOKEN_VARIABLE, TOKEN_FILE_VARIABLE))
-    is_owner = not has_token and (source != "COMMANDLINE" or bool(context.params.get("node")))
-    set_endpoint_finder(find_owner_endpoint if is_owner else None)
+    if not has_token_variable():
+        is_owner = source != "COMMANDLINE" or bool(context.params.get("node"))
+        set_endpoint_finder(find_owner_endpoint if is_owner else None)
+        return
     is_default = source == "DEFAULT" and context.params[option] in (DEFAULT_GATEWAY, [DEFAULT_GATEWAY])
-    if has_token and is_default and (url := _default_gateway_with_tls()):
+    if is_default and (url := _default_gateway_with_tls()):
         context.params[option] = [url] if option == "gateways" else url
+    gateway = gateway_of(context.params)
+    finder = functools.partial(_find_other_endpoint, f"{gateway},{environment_gateway()}")
+    set_endpoint_finder(finder if gateway else None)
+
+
+def _find_other_endpoint(gateways: str, url: str) -> Endpoint | None:
+    return None if is_gateway(url, gateways) else find_owner_endpoint(url)
 
 
 def find_owner_endpoint(url: str) -> Endpoint | None:

@@ -91,6 +91,7 @@ async def test_every_request_carries_the_token_and_trusts_the_ca(
 ) -> None:
     (tmp_path / "ca.crt").write_text("\ufeff" + node.authority.pem.replace("\n", "\r\n"))
     environment = {"AGENTWORLD_TOKEN": f"Bearer {TEAM}\n", "AGENTWORLD_CA_FILE": str(tmp_path / "ca.crt")}
+    environment["AGENTWORLD_GATEWAY"] = node.url
     program = f"""{constants(node)} {FORBID_POST}
 const credentials = {"{ token: team, ca }" if source == "options" else "{}"};
 const {{ world_id: world, genesis_hash: genesis }} = await get(`${{gateway}}/v1/status`, credentials);
@@ -237,7 +238,7 @@ async def test_token_reaches_neither_the_target_of_a_redirect_nor_the_host_of_a_
     proxy_app.add_routes([web.get("/moved", redirect), web.get("/v1/events", deny)])
     async with TestServer(other_app) as other, TestServer(proxy_app) as proxy:
         program = f"""
-print(await failure(get("{proxy.make_url("/moved")}")));
+print(await failure(get("{proxy.make_url("/moved")}", {{ token: team }})));
 print(await failure(follow({{ gateway: "{proxy.make_url("/")}", from: 1 }}).next()));
 print(await get("{proxy.make_url("/moved")}", {{ token: "" }}));
 print(await get("{other.make_url("/invite/secret/v1/status")}", AbortSignal.timeout(60_000)));

@@ -32,6 +32,9 @@ class Endpoint:
         if url is None:  # MODEL_API_KEY may be meant for another model of the study
             variables.reverse()
         key = _choose_key(api_key, variables)
+        uses_model_key = api_key is None and next(filter(os.environ.get, variables), "") == "MODEL_API_KEY"
+        self.model_key_host = parts.netloc.lower() if uses_model_key and parts.username is None else None
+        """The server to which this endpoint sends MODEL_API_KEY, or None if it sends another key."""
         self.headers: dict[str, str | None] = {} if is_default else dict.fromkeys(_list_account_headers())
         self.headers["Authorization"] = f"Bearer {key}" if key else None
         secrets = [key, *(value for name, value in self.query.items() if _SECRET_PARAMETER.search(name))]

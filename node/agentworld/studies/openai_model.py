@@ -79,6 +79,11 @@ class OpenAIModel:
         settings = "".join(f", {name}={value!r}" for name, value in self.settings.items())
         return f"OpenAIModel({self.name!r}, {Endpoint(self._url, self._api_key).url!r}{settings})"
 
+    @property
+    def _model_key_host(self) -> str | None:
+        """The server to which the model sends MODEL_API_KEY, or None if it sends another key."""
+        return Endpoint(self._url, self._api_key).model_key_host
+
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_unsupported": set()}  # a sweep must recognize the model after it was used
 

@@ -178,6 +178,13 @@ def assign_models(design: Design, models: Models) -> dict[str, Model]:
         if not callable(given.get(agent)):
             remedy = "pass an async function or OpenAIModel(NAME, URL), or a dict with one for each agent"
             raise InvalidField(f"is missing for {agent}, or is not a function", field="model", remedy=remedy)
+    hosts = sorted(filter(None, {getattr(given[agent], "_model_key_host", None) for agent in design.agents}))
+    if len(hosts) > 1:
+        raise InvalidField(
+            f"is the key of one provider, but would be sent to {' and '.join(hosts)}",
+            field="MODEL_API_KEY",
+            remedy='pass each OpenAIModel its own api_key, or api_key="" if it needs none',
+        )
     return {agent: given[agent] for agent in design.agents}
 
 

@@ -25,6 +25,7 @@ from agentworld_cli.progress import catch_up, progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_cli.verification import new_sandbox, print_verification_report
 from agentworld_client.access.credentials import get_endpoint_finder
+from agentworld_client.access.token_scope import token_gateway
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.parallel import ParallelVerifier
 from agentworld_client.audit.range_workers import WorkerSetup
@@ -96,7 +97,7 @@ async def verify(
     else:
         opening = _open_place(source or gateway)
     async with opening as (world_source, reopen):
-        setup = WorkerSetup(reopen, new_sandbox if replay else None, store, get_endpoint_finder())
+        setup = WorkerSetup(reopen, new_sandbox if replay else None, store, get_endpoint_finder(), token_gateway())
         verifier = ParallelVerifier(await world_source.genesis(), setup, jobs=jobs, trusted_genesis=genesis_hash)
         warning = await catch_up(world_source, up_to)
         with progress_bar("replaying" if replay else "verifying") as advance:

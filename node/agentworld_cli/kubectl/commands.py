@@ -51,7 +51,9 @@ from agentworld_cli.revoking import Revoke, parse_revoked
 from agentworld_cli.stored_help import CONTEXT_SETTINGS
 from agentworld_cli.tickets import Expires, Players, parse_lifetime, parse_players
 from agentworld_cli.world_view import print_world
+from agentworld_client.access.credential_lookup import TOKEN_FILE_VARIABLE, TOKEN_VARIABLE
 from agentworld_client.access.credentials import Endpoint
+from agentworld_client.access.token_scope import GATEWAY_VARIABLE, environment_gateway
 from agentworld_client.errors import GatewayUnreachable, is_tls_failure
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
@@ -176,10 +178,22 @@ def run(
     access = find_access(kubectl, resource, pod)
     if access.note and output is not Output.json:
         errors.print(f"note: {access.note}")
-    with connect_to_pod(kubectl, access) as url:
+    with connect_to_pod(kubectl, access) as url, _gateway_variables(url):
         # The command runs in this process, so that the credentials appear in no argument and no environment.
-        os.environ["AGENTWORLD_GATEWAY"] = url
         app([*words, "--output=json"] if output is Output.json else words, prog_name="agentworld")
+
+
+@contextlib.contextmanager
+def _gateway_variables(url: str) -> Iterator[None]:
+    """Set AGENTWORLD_GATEWAY. The token of its former value is hidden, or a worker process would send it to ``url``."""
+    hidden = (TOKEN_VARIABLE, TOKEN_FILE_VARIABLE) if environment_gateway() else ()
+    changes = {GATEWAY_VARIABLE: url, **dict.fromkeys(hidden, "")}
+    previous = {name: os.environ.get(name, "") for name in changes}
+    os.environ.update(changes)
+    try:
+        yield
+    finally:
+        os.environ.update(previous)
 
 
 @command(plugin)

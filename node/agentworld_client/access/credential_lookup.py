@@ -2,7 +2,7 @@
 
 The token and the CA are chosen separately. Each comes from the first of these that has one: the client's arguments, a
 link with a token, ``register_credentials``, and the environment. A client that is given ``credentials`` uses nothing
-else.
+else. The token of the environment goes only to the addresses that ``token_scope`` allows.
 
 Token and CA files are read again while the client runs, because Kubernetes updates a mounted Secret in place.
 """
@@ -23,6 +23,7 @@ from urllib.parse import urlsplit
 
 from agentworld_client.access.credentials import Credentials, find_credentials, find_replacement
 from agentworld_client.access.links import named_audiences, names_audience, split_link
+from agentworld_client.access.token_scope import environment_gateway, is_gateway, token_gateway
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
 from agentworld_util.ca_bundle import MAX_BUNDLE_BYTES, create_tls_context, parse_ca_bundle
@@ -141,9 +142,17 @@ def _environment_token() -> str | CredentialFile:
 
 
 def environment_token() -> str:
-    """Return the token that AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE gives, or an empty string."""
-    token = _environment_token()
+    """Return the token of the environment for a world that is not named by an address, or an empty string.
+
+    With AGENTWORLD_GATEWAY, there is none: nothing tells whether that address, which owns the token, is this world's.
+    """
+    token = "" if environment_gateway() else _environment_token()
     return token if isinstance(token, str) else token.content(time.monotonic())
+
+
+def has_token_variable() -> bool:
+    """Return whether AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE is set."""
+    return any(os.environ.get(name, "").strip() for name in (TOKEN_VARIABLE, TOKEN_FILE_VARIABLE))
 
 
 def token_of_links(addresses: str) -> str | None:
@@ -186,6 +195,8 @@ class CredentialLookup:
         if token is not None and token_file is not None:
             raise TypeError("pass either token or token_file")
         self._credentials = credentials
+        scope = token_gateway()
+        self._foreign_urls = {url for url in urls if scope and not is_gateway(url, scope)}
         self._token: str | CredentialFile | None = token and parse_pasted_token(token, field="token")
         if token_file is not None:
             self._token = _watch(token_file, _parse_token_file, "token_file")
@@ -237,6 +248,10 @@ class CredentialLookup:
         expires_at = None if isinstance(source, str) else _unverified_claim(source.content(time.monotonic()), "exp")
         return isinstance(expires_at, int | float) and expires_at <= time.time()
 
+    def withholds_token(self, url: str) -> bool:
+        """Return whether the environment has a token, which ``url`` does not get because it is another gateway's."""
+        return self._credentials is None and self._token is None and url in self._foreign_urls and has_token_variable()
+
     def _token_source(self, url: str) -> str | CredentialFile:
         if self._credentials is not None:
             return self._credentials.token
@@ -246,6 +261,8 @@ class CredentialLookup:
         # another world, so the host of a link must not receive it.
         if has_password(url):
             return ""
+        if url in self._foreign_urls:
+            return find_credentials(url).token
         if is_share_link(url):
             return self._environment_token if named_audiences(url) else ""
         return find_credentials(url).token or self._environment_token

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from agentworld_client.access.credentials import Endpoint, set_endpoint_finder
+from agentworld_client.access.token_scope import command_gateway
 from agentworld_client.audit.archive import ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_at_snapshot
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
@@ -47,6 +48,7 @@ class WorkerSetup(NamedTuple):
     create_sandbox: Callable[[], Sandbox] | None = None
     store: Path | None = None
     endpoint_finder: Callable[[str], Endpoint | None] | None = None
+    token_gateway: str = ""
 
 
 class VerifiedRange(NamedTuple):
@@ -181,13 +183,14 @@ async def _work(requests: queue.SimpleQueue[Any], replies: IO[bytes]) -> None:
     setup, genesis_hash = requests.get()
     set_endpoint_finder(setup.endpoint_finder)
     sandbox = None if setup.create_sandbox is None else setup.create_sandbox()
-    async with setup.open_source(genesis_hash=genesis_hash) as source:
-        genesis = Verifier(await source.genesis(), trusted_genesis=genesis_hash).genesis
-        ignore_archive_index(source)
-        _send(replies, None)
-        while True:
-            heights = await asyncio.to_thread(requests.get)
-            _send(replies, await verify_range(source, genesis, heights, sandbox=sandbox, store=setup.store))
+    with command_gateway(setup.token_gateway):
+        async with setup.open_source(genesis_hash=genesis_hash) as source:
+            genesis = Verifier(await source.genesis(), trusted_genesis=genesis_hash).genesis
+            ignore_archive_index(source)
+            _send(replies, None)
+            while True:
+                heights = await asyncio.to_thread(requests.get)
+                _send(replies, await verify_range(source, genesis, heights, sandbox=sandbox, store=setup.store))
 
 
 def main() -> None:

@@ -296,7 +296,7 @@ class HttpTransport:
                 if response.content_type == "text/html":
                     raise no_gateway(url, response.status, response.headers)
                 if response.status >= 300:
-                    raise self._note_refusal(_refusal_of(url, response, body))
+                    raise self._note_refusal(_refusal_of(url, response, body, self._credentials))
                 return body
         except (aiohttp.ClientError, TimeoutError) as error:
             raise unreachable(url, error) from error
@@ -311,7 +311,7 @@ class HttpTransport:
         async with await self._send(url, "GET", path, None, headers, _STREAM_TIMEOUT) as response:
             if response.status != 200:
                 body = await read_body(response, self.max_answer_bytes)
-                raise self._note_refusal(_refusal_of(url, response, body))
+                raise self._note_refusal(_refusal_of(url, response, body, self._credentials))
             if response.content_type == "text/html":  # such as the login page of a proxy
                 raise no_gateway(url, response.status, response.headers)
             self._has_reached_gateway = True
@@ -480,7 +480,9 @@ def _requested_wait(path: str) -> int:
     return 0 if found is None else int(found[1])
 
 
-def _refusal_of(url: str, response: aiohttp.ClientResponse, body: bytes) -> GatewayError | GatewayUnreachable:
+def _refusal_of(
+    url: str, response: aiohttp.ClientResponse, body: bytes, lookup: CredentialLookup
+) -> GatewayError | GatewayUnreachable:
     """Build the error for an error response, and explain it if the client has withheld a token."""
     error = refusal(url, body, response.status, response.headers)
     if error.reason != "missing_token":
@@ -492,6 +494,12 @@ def _refusal_of(url: str, response: aiohttp.ClientResponse, body: bytes) -> Gate
         )
     elif has_password(url):
         error.remedy = "remove USER:PASSWORD from the URL, because it takes the token's place, and set AGENTWORLD_TOKEN"
+    elif lookup.withholds_token(url):
+        error.remedy = (
+            f"the token of the environment is for another gateway, so it was not sent. If it is for"
+            f" {without_credentials(url)}, set AGENTWORLD_GATEWAY to that address. Otherwise append #token=TOKEN to the"
+            " address"
+        )
     return error
 
 

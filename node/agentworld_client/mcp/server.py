@@ -12,6 +12,7 @@ import errno
 import hmac
 import json
 import logging
+import secrets
 import socket
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
@@ -140,6 +141,8 @@ class WorldServer(Server[Any]):
         self._joining = joining
         self._rule_failure: RuleFailed | None = None
         self._is_in_process = is_in_process(watch.client)
+        # The keys and the genesis of an in-process world follow from its seed, which is published with the results.
+        self._token_salt = secrets.token_hex(32) if self._is_in_process else ""
         self._is_closed = False
         self.url: str | None = None
         """The address for clients, if ``serving`` was given a port."""
@@ -156,7 +159,10 @@ class WorldServer(Server[Any]):
     @property
     def tokens(self) -> dict[str, str]:
         """The bearer token of each agent, for clients on HTTP. It changes with the agent's key."""
-        return {name: current_token(player.me, self._watch.key_scope) for name, player in self._watch.players.items()}
+        return {name: self._token_of(player.me) for name, player in self._watch.players.items()}
+
+    def _token_of(self, agent: ConnectedAgent) -> str:
+        return current_token(agent, self._watch.key_scope + self._token_salt)
 
     def note(
         self,
@@ -309,7 +315,7 @@ class WorldServer(Server[Any]):
         if player is None:
             return None
         try:
-            expected = current_token(player.me, self._watch.key_scope)
+            expected = self._token_of(player.me)
         except AgentWorldError as error:
             log.warning("failed to authenticate a request: %s", error)
             return None

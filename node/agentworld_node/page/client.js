@@ -43,22 +43,27 @@ const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
  * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults.
+ * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
+ * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 
 /**
  * Send a GET request to a gateway, and return the parsed JSON. Integers beyond 2^53 become BigInt.
  *
- * Waits out a restart of the gateway. Throws GatewayError if the request fails.
+ * Waits out a restart of the gateway. Throws GatewayError if the request fails. Without AGENTWORLD_GATEWAY, the token
+ * of the environment goes only to the default gateway, and to a gateway that another function has already used.
  * @param {string} address
  * @param {AbortSignal | (Credentials & { signal?: AbortSignal })} [options]
  * @returns {Promise<any>}
  */
 export async function get(address, options) {
   const { signal, token, ca } = options && "aborted" in options ? { signal: options } : (options ?? {});
-  return request(address, "application/json", { signal, token, ca, read: readJson });
+  return request(address, "application/json", { signal, token, ca, read: readJson, isGateway: false });
 }
+
+/** Like `get`, for a route of an address that the program has passed as its gateway. */
+const getRoute = (address, options) => request(address, "application/json", { ...options, read: readJson });
 
 /**
  * Return whether the gateway that serves the reads has last reported a stall, so that its data may be out of date.
@@ -78,7 +83,7 @@ const descriptionCache = new Map();
  * @returns {Promise<any>}
  */
 export function description({ gateway = "", signal, token, ca } = {}) {
-  const pending = get(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
+  const pending = getRoute(`${withTrailingSlash(gateway)}v1/description`, { signal, token, ca });
   // Without a description, payloads are not checked here. The world still refuses invalid ones.
   descriptionCache.set(withTrailingSlash(gateway), pending.catch(() => null));
   return pending;
@@ -128,7 +133,7 @@ export async function* rows({ gateway = "", module, table, begins = "", after = 
   for (let next = after && tablePrefix + after; next !== null; ) {
     const query = new URLSearchParams({ prefix: tablePrefix + begins, after: next, limit: "256" });
     if (height !== undefined) query.set("height", `${height}`);
-    const page = await get(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
+    const page = await getRoute(`${withTrailingSlash(gateway)}v1/state?${query}`, { signal, token, ca });
     ({ height, next } = page);
     for (const { key, value_cbor: row } of page.entries) yield [key.slice(tablePrefix.length), decode(unhex(row))];
   }
@@ -484,7 +489,7 @@ export class Prover {
    * @returns {Promise<import("./proof.js").Bundle | null>}
    */
   async head() {
-    const { head } = await get(`${this.gateway}v1/status`, this.#credentials);
+    const { head } = await getRoute(`${this.gateway}v1/status`, this.#credentials);
     return head.height ? this.block(head.height) : null;
   }
 
@@ -511,7 +516,7 @@ export class Prover {
   async value(key, height) {
     const path = key.split("/").map(encodeURIComponent).join("/");
     const query = `proof=1${height ? `&height=${height}` : ""}`;
-    const response = await get(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
+    const response = await getRoute(`${this.gateway}v1/state/${path}?${query}`, this.#credentials);
     const bundle = await this.block(height ?? response.height);
     const { nodes } = decodeMessage("state_proof", unhex(response.proof));
     const encoded = verifyStateProof(bundle.block.state_root, utf8.encode(key), nodes);

@@ -7,6 +7,7 @@ const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
 const NULL_BODY_STATUSES = [204, 205, 304];
 const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
+const LOCALHOST = ["localhost", "127.0.0.1", "[::1]"];
 const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
@@ -51,9 +52,43 @@ export function readClaims(token) {
   }
 }
 
-/** Return a function that returns the environment's token for `url`, or "". It reads a token file at every call. */
-export function environmentToken(url) {
+/** Return the host, port and path of the gateway in a URL, which may end with a route. */
+function locateGateway(url) {
+  const { protocol, hostname, port, pathname } = new URL(url);
+  const host = LOCALHOST.includes(hostname) ? "localhost" : hostname;
+  const path = pathname.replace(/\/(v1\/.*|openapi\.json)?$/s, "");
+  return `${host}:${port || (protocol === "https:" ? 443 : 80)}${path}`;
+}
+
+/** Return whether `url` is at a gateway, or at its form with TLS. A proxy can serve other worlds at other paths. */
+function isAtGateway(url, gateway) {
+  const address = gateway.includes("//") ? gateway : `http://${gateway}`;
+  if (!URL.canParse(address) || (/^https:/i.test(address) && !url.startsWith("https:"))) return false;
+  return locateGateway(address) === locateGateway(url);
+}
+
+const namedGateways = new Set(["http://127.0.0.1:8080"]); // the default, and those that the program has passed as one
+
+/**
+ * Return whether the environment's token belongs to the server at `url`. Any other server could use it in its world.
+ *
+ * It belongs to the addresses in AGENTWORLD_GATEWAY, or else to those that the program has passed as a `gateway`.
+ */
+function ownsToken(url, isGateway) {
+  const given = globalThis.process.env.AGENTWORLD_GATEWAY?.trim();
+  if (given) return given.split(",").some((link) => isAtGateway(url, splitTokenLink(link.trim()).address));
+  if (isGateway) namedGateways.add(url.replace(/\/v1\/.*/s, ""));
+  return isGateway || [...namedGateways].some((gateway) => isAtGateway(url, gateway));
+}
+
+/**
+ * Return a function that returns the environment's token for `url`, or "". It reads a token file at every call.
+ *
+ * `isGateway` says that the program has passed the address as a gateway, and not as any URL.
+ */
+export function environmentToken(url, isGateway) {
   const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
+  if (!(token || file) || !ownsToken(url, isGateway)) return markFixed(() => "");
   const usesFile = Boolean(file) && !token?.trim();
   const read = () => (usesFile ? readFile(file, "AGENTWORLD_TOKEN_FILE") : (token ?? ""));
   const { pathname } = new URL(url);

@@ -70,7 +70,7 @@ function resolveUrl(address) {
  *
  * The URL is at `gateway`, which is the current one of the link's `gateways`.
  */
-export function resolveTarget(link, token) {
+export function resolveTarget(link, token, isGateway = true) {
   const { address, token: linkToken } = splitTokenLink(link);
   const { gateways, path } = splitGateways(address);
   const url = resolveUrl(gateways.current + path);
@@ -78,15 +78,16 @@ export function resolveTarget(link, token) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url), gateways, gateway: gateways.current };
+  return { url, token: token ?? linkToken ?? environmentToken(url, isGateway), gateways, gateway: gateways.current };
 }
 
 /** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
-export function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal }) {
+export function reportStall({ gateways, gateway }, isStalled, { link, token, ca, signal, isGateway = true }) {
   gateways.noteStall(gateway, isStalled);
   return gateways.leaveStalled(gateway, (address) =>
     withDeadline(PROBE_TIMEOUT_MS, signal, async (deadline) => {
-      const { url, token: source } = resolveTarget(`${address}/v1/player/world`, token ?? splitTokenLink(link).token);
+      const probe = `${address}/v1/player/world`;
+      const { url, token: source } = resolveTarget(probe, token ?? splitTokenLink(link).token, isGateway);
       const options = { trust: resolveTrust(url, ca, deadline), signal: deadline, read: readJson };
       return (await requestOnce(url, await resolveToken(source), options)).value;
     }),
@@ -104,10 +105,10 @@ export function reportStall({ gateways, gateway }, isStalled, { link, token, ca,
  * @type {(link: string, accept: string, options?: Record<string, any>) => Promise<any>}
  */
 export async function request(link, accept, { token: tokenOption, ca, patience, onRetry, onAttempt, ...options } = {}) {
-  const { signal, timeoutMs } = options;
+  const { signal, timeoutMs, isGateway } = options;
   const headers = { Accept: accept, ...options.headers };
   for (let wasDenied = false, retries; ; ) {
-    const target = resolveTarget(link, tokenOption);
+    const target = resolveTarget(link, tokenOption, isGateway);
     const { url, token, gateways, gateway } = target;
     retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
     let sentToken, isStalled;
@@ -124,7 +125,8 @@ export async function request(link, accept, { token: tokenOption, ca, patience, 
     }));
     const { error, cause } = outcome;
     const isAnsweredRead = options.read && !options.method && !cause && isStalled !== undefined;
-    if (isAnsweredRead && (await reportStall(target, isStalled, { link, token: tokenOption, ca, signal }))) continue;
+    const probeOptions = { link, token: tokenOption, ca, signal, isGateway };
+    if (isAnsweredRead && (await reportStall(target, isStalled, probeOptions))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
     if (cause) gateways.failOver(gateway);
@@ -244,7 +246,9 @@ function parseDenial(httpStatus, error, url) {
   }
   if (httpStatus === 403 && !TOKEN_REASONS.includes(error.reason)) return null;
   const lacksOption = error.reason === "missing_token" && !url.includes("/invite/"); // a guest needs another link
-  const remedy = lacksOption ? "pass the option token, or set AGENTWORLD_TOKEN" : error.remedy;
+  const remedy = lacksOption
+    ? "pass the option token, or set AGENTWORLD_TOKEN and AGENTWORLD_GATEWAY"
+    : error.remedy;
   return new AccessDenied(inWords({ ...error, remedy }), error);
 }
 

@@ -228,6 +228,13 @@ class TestPlugin:
         monkeypatch.setenv("AGENTWORLD_TOKEN", TEAM)
         assert "Node v0" in (await self.invoke(cluster, "status")).stdout
 
+    async def test_the_token_of_another_gateway_is_not_used(self, cluster, monkeypatch):
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", "https://borealis.example")
+        monkeypatch.setenv("AGENTWORLD_TOKEN", "token-of-another-world")
+        listed = await self.invoke(cluster, "run", "aurora", "--", "module", "list", secrets=["token-auditors"])
+        assert listed.exit_code == 0, listed.output
+        assert "with the token auditors (role Read)" in listed.stderr
+
     async def test_without_a_token_the_error_names_the_secrets_and_the_rule(self, cluster):
         shown = await self.invoke(cluster, "status")
         assert "World aurora" in shown.stdout

@@ -13,9 +13,11 @@ import pytest
 from aiohttp import web
 
 from agentworld.studies.api_errors import ApiError
+from agentworld.studies.design import Design
 from agentworld.studies.models import ModelCaller, ModelFailed
 from agentworld.studies.openai_model import OpenAIModel
 from agentworld.studies.responses import read_response
+from agentworld.studies.runner import assign_models
 from agentworld_core.errors import InvalidField
 from tests.model_api import api_error, completion, serve_model_api
 
@@ -258,3 +260,15 @@ def test_wrong_arguments_and_a_missing_package_are_reported_before_any_request(m
     monkeypatch.setattr("agentworld.studies.openai_model.find_spec", lambda _: None)
     with pytest.raises(ModuleNotFoundError, match=r"install.*\[studies\]"):
         OpenAIModel("m")
+
+
+def test_a_study_does_not_send_one_key_to_two_providers(monkeypatch):
+    design, one, other = Design([], ["ada", "bob"]), "http://127.0.0.1:1/v1", "http://127.0.0.1:2/v1"
+    models = {"ada": OpenAIModel("a", one), "bob": OpenAIModel("b", other)}
+    assign_models(design, models)
+    monkeypatch.setenv("MODEL_API_KEY", KEY)
+    for second in (models["bob"], OpenAIModel("b")):
+        with pytest.raises(InvalidField, match=r"MODEL_API_KEY: .* would be sent to 127\.0\.0\.1:1 and .*own api_key"):
+            assign_models(design, models | {"bob": second})
+    for second in (OpenAIModel("b", one), OpenAIModel("b", other, api_key=""), OpenAIModel("b", other, api_key="own")):
+        assign_models(design, models | {"bob": second})

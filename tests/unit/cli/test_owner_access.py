@@ -44,6 +44,8 @@ async def test_only_the_owner_of_a_running_world_is_sent_to_its_internal_port(
         monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", "token")
         choose("ENVIRONMENT", gateway=url)
         assert find_replacement(url) is None
+        choose("COMMANDLINE", gateway="https://borealis.example")
+        assert find_replacement(url) == internal, "the token is for another world"
     finally:
         lock.release()
 

@@ -365,3 +365,26 @@ async def test_an_mcp_server_outlasts_a_rejected_token_only_if_it_comes_from_a_f
         with pytest.raises(GatewayError) as caught:
             await world.follow(lambda: asyncio.sleep(0))
     assert caught.value.code == last_error
+
+
+@pytest.mark.parametrize(
+    ("variable", "url", "is_sent"),
+    [
+        ("", URL, True),
+        (f"https://b.example, {URL}/", URL, True),
+        ("https://Aurora.example", "https://aurora.example:443", True),
+        ("localhost:8080", "http://127.0.0.1:8080", True),
+        ("http://aurora.example:8080", URL, True),
+        (URL, "http://aurora.example:8080", False),
+        (URL, "https://aurora.example:8081", False),
+        (URL, "https://borealis.example:8080", False),
+        (f"{URL}/aurora", f"{URL}/borealis", False),
+        ("http://127.0.0.1:8080", "http://127.0.0.2:8080", False),
+        ("not an address", URL, False),
+    ],
+)
+def test_the_token_of_the_environment_goes_only_to_its_gateway(variable, url, is_sent, monkeypatch):
+    monkeypatch.setenv("AGENTWORLD_GATEWAY", variable)
+    monkeypatch.setenv("AGENTWORLD_TOKEN", NEW)
+    assert chosen(url).token == (NEW if is_sent else "")
+    assert chosen(url, token=OTHER).token == OTHER

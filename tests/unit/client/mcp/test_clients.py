@@ -284,10 +284,19 @@ async def test_http_answers_follow_the_rules_for_bearer_tokens():
                 assert denial.headers["WWW-Authenticate"] == challenge
 
 
+async def test_a_token_of_an_in_process_world_does_not_follow_from_its_seed():
+    from agentworld_client.mcp.tokens import current_token
+
+    async with over_http(World(seed=7)) as (twin, _, _), over_http(World(seed=7)) as (server, request, ada):
+        tokens = twin.tokens["ada"], current_token(ada, server._watch.key_scope), server.tokens["ada"]
+        assert [(await request(token))[0] for token in tokens] == [401, 401, 200]
+
+
 async def test_a_token_is_valid_in_one_world_until_it_is_renewed(tmp_path, monkeypatch):
     from agentworld_client.mcp.tokens import current_token, renew_token
 
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("agentworld_client.mcp.server.is_in_process", lambda _client: False)  # tokens as on nodes
     world = World()
     async with over_http(world.fork("early")) as (server, request, _):
         of_fork = server.tokens["ada"]

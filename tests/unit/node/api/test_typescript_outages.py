@@ -171,8 +171,32 @@ async def test_share_link_gets_the_token_of_the_environment_only_if_it_names_its
     program = f"""
 globalThis.fetch = async (_, {{ headers }}) => Response.json("Authorization" in headers);
 for (const [link, token, isSent] of {json.dumps(cases)}) {{
-  process.env.AGENTWORLD_TOKEN = token;
+  Object.assign(process.env, {{ AGENTWORLD_TOKEN: token, AGENTWORLD_GATEWAY: link }});
   assert.equal(await get(`${{link}}/v1/status`), isSent, token);
 }}
+"""
+    await succeeds(tmp_path, MOCKED + program)
+
+
+async def test_the_token_of_the_environment_goes_only_to_its_gateway(tmp_path):
+    program = """
+import { description } from "agent-world";
+globalThis.fetch = async (_, { headers }) => Response.json("Authorization" in headers);
+process.env.AGENTWORLD_TOKEN = "token-of-aurora";
+const getsToken = (gateway) => get(`${gateway}/v1/status`);
+assert.equal(await getsToken("http://localhost:8080"), true);
+assert.equal(await getsToken("https://a.example"), false);
+assert.equal(await description({ gateway: "https://a.example" }), true);
+assert.equal(await getsToken("https://a.example"), true);
+await description({ gateway: "https://b.example", token: "token-of-b" });
+assert.equal(await getsToken("https://b.example"), false);
+assert.equal(await get("https://a.example/other/page.json"), false);
+
+process.env.AGENTWORLD_GATEWAY = "https://c.example/aurora/, 127.0.0.1:9000";
+for (const gateway of ["https://C.example:443/aurora", "http://localhost:9000", "https://127.0.0.1:9000"])
+  assert.deepEqual([await getsToken(gateway), await description({ gateway })], [true, true], gateway);
+const others = ["https://a.example", "https://c.example/aurora2", "http://c.example:443/aurora", "http://localhost:8080"];
+for (const gateway of others)
+  assert.deepEqual([await getsToken(gateway), await description({ gateway })], [false, false], gateway);
 """
     await succeeds(tmp_path, MOCKED + program)
