@@ -305,15 +305,14 @@ def print_links(state: WorldState, *, qr_code: bool = True) -> None:
         if state.access["players"].keys() & {"issuer", "issuers"}:
             links = {**links, "account": links["player"]}
         links = {**links, "player": f"name the players: {ticket_command(state)}"}
-        watch_label = "shows all secrets" if has_secrets else "to watch"
         names = {
             "account": "to play with an issuer's token",
             "player": "to play",
-            "look": watch_label,
-            "play": "shows all, can take any free ID",
+            **({"look_all": "shows all secrets"} if has_secrets else {"look": "to watch"}),
+            "play_all": "shows all, can take any free ID",
         }
     elif has_secrets:
-        names = {"player": "to play", "look": "shows all secrets", "play": "shows all secrets, can act"}
+        names = {"player": "to play", "look_all": "shows all secrets", "play_all": "shows all secrets, can act"}
     else:
         names = {"play": "to play", "player": "own view", "look": "to watch"}
     names |= {"fingerprint": "SHA-256", "to": "proxy to"}

@@ -24,6 +24,7 @@ from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.world.actions import SEAL_PREFIX, is_about_seal
 from agentworld_core.world.modules.apply import MODULE_EMITTED
+from agentworld_core.world.modules.description import may_name_recipients
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import CallFailed, Sandbox, SandboxMissing
 from agentworld_core.world.modules.state_records import ModuleStateRecord
@@ -84,7 +85,7 @@ _HIDDEN_ENDINGS = {
 def audience_of(fields: Any) -> list[Any] | None:
     """Return the recipients of a module's event with these fields, or None if the event is public.
 
-    Scripts from before private events use ``to`` for a single id or for a position, and these events stay public. Any
+    Stored events and compiled modules use ``to`` for a single id or for a position, and these events stay public. Any
     other list makes the event private, so that ``to=[None]`` reaches nobody instead of everybody.
     """
     recipients = fields.get("to") if isinstance(fields, dict) else None
@@ -162,11 +163,7 @@ def hidden_parts(module: Mapping[str, Any]) -> tuple[str, ...]:
     The description does not tell recipients from other values of an event's field ``to``, and lacks computed kinds and
     fields. Events may therefore be listed although they are all public.
     """
-    has_recipients = module.get("more_events") or any(
-        "to" in schema.get("properties", ()) or schema.get("additionalProperties")
-        for schema in module["events"].values()
-    )
-    parts = {"state": module.get("view"), "rows": module.get("private_rows"), "events": has_recipients}
+    parts = {"state": module.get("view"), "rows": module.get("private_rows"), "events": may_name_recipients(module)}
     return tuple(part for part, is_hidden in parts.items() if is_hidden)
 
 
@@ -185,19 +182,19 @@ def _module_table_prefixes(modules: Mapping[str, Mapping[str, Any]]) -> dict[str
     """Return the state key prefix of each module's table from which players can read rows.
 
     The rules choose the keys of a table, and a player chooses its agent's id. A player could therefore register under
-    the key of a secret row, so the private tables of a module with a view are left out.
+    the key of a secret row, before or after it is written, so private tables are left out.
     """
     return {
         f"{module_id}.{table}": f"row/{module_id}/{table}/"
         for module_id, module in modules.items()
         for table in (module["rows"] if isinstance(module.get("rows"), list) else ())
         # A table named "hands/ada" would make the rows under that prefix of a private table readable.
-        if isinstance(table, str) and "/" not in table
-        if not (module.get("view") and _is_private(module, table))
+        if isinstance(table, str) and "/" not in table and not is_private(module, table)
     }
 
 
-def _is_private(module: Mapping[str, Any], table: str) -> bool:
+def is_private(module: Mapping[str, Any], table: str) -> bool:
+    """Return whether the description of a module hides one of its tables from players."""
     private_tables = module.get("private_rows", [])
     return not isinstance(private_tables, list) or table in private_tables  # a malformed list hides everything
 
@@ -299,8 +296,7 @@ class PlayerState:
         """Return a page of the rows of a table that an agent may see, with keys that start with ``prefix``.
 
         The result has ``rows`` by key, and ``more``. If that is true, pass its ``after`` to get the next page. Raises
-        NotFound for an unknown agent or table. A private table has only the agent's own row, or none if its module has
-        a view.
+        NotFound for an unknown agent or table. A private table has no rows.
         """
         self._find_agent(agent_id)
         if table == SEAL_TABLE:
@@ -308,11 +304,8 @@ class PlayerState:
             return {"rows": {prefix: document(seal)} if seal and seal["owner"] == agent_id else {}, "more": False}
         tables = _table_prefixes(self._modules, agent_id)
         module_id, dot, name = table.partition(".")
-        if dot and module_id in self._modules and _is_private(self._modules[module_id], name):
-            # We do not scan and filter, because the time and the page boundaries would reveal the other rows.
-            row = self._value(tables[table] + agent_id) if table in tables else None
-            is_selected = row is not None and agent_id.startswith(prefix) and agent_id > after
-            return {"rows": {agent_id: document(row)} if is_selected else {}, "more": False}
+        if dot and module_id in self._modules and is_private(self._modules[module_id], name):
+            return {"rows": {}, "more": False}
         if table not in tables:
             remedy = f"choose one of {', '.join(tables)}"
             raise NotFound("is not a table that players can read", field="table", value=table, remedy=remedy)

@@ -47,6 +47,10 @@ MAX_PEM_CHARACTERS = 128 * 1024
 MAX_KEY_SET_BYTES = 128 * 1024
 ROLE_LIMIT_HEADER = "Agentworld-Role-Limit"
 """The header with which a proxy lowers the role of a request. It can never raise a role."""
+HIDE_SECRETS_HEADER = "Agentworld-Hide-Secrets"
+"""The header with which a proxy limits a request to the rights of a player: ``always``, or ``auto`` for as long as the
+active rules have secrets."""
+HIDE_ALWAYS, HIDE_AUTO = "always", "auto"
 PLAYER_TOKEN_HEADER = "Agentworld-Player-Token"  # noqa: S105 - the name of a header
 """The header in which a proxy that has its own credential passes on the player token of a guest."""
 PLAYER_ROLE = "player_role"

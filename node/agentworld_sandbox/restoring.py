@@ -25,7 +25,7 @@ from agentworld_sandbox.script_imports import MODULE_ALIASES
 _ADDED_STATEMENTS = re.compile(
     rb"""__annotations__ = \((?:"[^"\n]*",)*\); """
     rb"|globals\(\)\['__path__'\] = '[^'\n]*'; |\nglobals\(\)\['__path__'\] = '[^'\n]*'\n"
-    rb"|\nimport agentworld as _agentworld\n_agentworld\.script\.public_fields = .*\n"
+    rb"|\nimport agentworld as _agentworld\n_agentworld\.script\.(?:public_fields|has_secrets) = .*\n"
 )
 _MAX_NESTING = 100
 _Edit = tuple[int, int, bytes]

@@ -5,8 +5,10 @@ from __future__ import annotations
 import ast
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from agentworld_core.dataclass import dataclass
+from agentworld_core.world.modules.description import may_name_recipients
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,31 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
             yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
+
+
+def list_events(trees: list[ast.Module]) -> tuple[dict[str, Any], bool]:
+    """Return the schemas of the events that a script emits, by kind, and whether that list may be incomplete.
+
+    It may be incomplete if the script computes a kind at run time, or calls ``emit`` under another name.
+    """
+    events: dict[str, Any] = {}
+    has_more = any(is_aliased(tree, "emit") for tree in trees)
+    for call in (call for tree in trees for call in find_calls(tree, "emit")):
+        kind = call.text(0, "kind")
+        if kind is None:
+            has_more = True
+        else:
+            fields = events.setdefault(kind, {"type": "object", "properties": {}})["properties"]
+            fields |= {keyword.arg: {} for keyword in call.node.keywords if keyword.arg}
+            if any(keyword.arg is None for keyword in call.node.keywords):
+                events[kind]["additionalProperties"] = True
+    return events, has_more
+
+
+def may_emit_recipients(trees: list[ast.Module]) -> bool:
+    """Return whether the files of a script may emit an event with the field ``to``."""
+    events, has_more = list_events(trees)
+    return may_name_recipients({"events": events, "more_events": has_more})
 
 
 def certain_spellings(tree: ast.Module, function: str) -> set[str]:

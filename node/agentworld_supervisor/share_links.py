@@ -1,8 +1,9 @@
 """Share links, through which guests on other machines watch or play in a local world.
 
-There are three links with one secret each: ``look`` gives read access, ``play`` also allows actions, and ``player``
-allows actions and shows only the view of the guest's own agent. The secrets and the address are stored in
-``share.json``, so that the links stay the same across restarts. The share proxy (``share_proxy``) checks the secrets.
+Each link has its own secret: ``look`` gives read access, ``play`` also allows actions, and ``player`` allows actions
+and shows only the view of the guest's own agent. If the rules have secrets, only ``look_all`` and ``play_all`` show
+them. The links' secrets and the address are stored in ``share.json``, so that the links stay the same across restarts.
+The share proxy (``share_proxy``) checks them.
 """
 
 from __future__ import annotations
@@ -21,12 +22,13 @@ from agentworld_client.access.credentials import Endpoint
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_supervisor.interfaces import default_address
-from agentworld_supervisor.share_proxy import ShareProxy
+from agentworld_supervisor.share_proxy import LINK_ROLES, ShareProxy
 from agentworld_util.files import write_atomically
 from agentworld_util.os_errors import reason_of, system_refused
 
 DEFAULT_PORT = 8443
-_LINK_NAMES = ("play", "player", "look")
+_LATER_LINKS = ("player", "look_all", "play_all")
+"""The links that a stored ``share.json`` may lack."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,10 +51,13 @@ class ShareLinks:
 
     def __init__(self, folder: Path, gateway: Callable[[], Endpoint]):
         self._folder, self._file, self._gateway = folder, folder / "share.json", gateway
+        self._marker = folder / "share.private"
+        self.has_had_secrets = self._marker.exists()
+        """Whether the world's rules have had secrets at any time. Its state or its history then still has them."""
         self._proxy: ShareProxy | None = None
         self._active_settings: dict[str, str] = {}
         self.links: dict[str, str] = {}
-        """The current share links: ``look`` for viewing, ``play`` for acting too, and ``player``.
+        """The current share links, by their names in ``LINK_ROLES``.
 
         Another entry is either ``fingerprint``, that of our TLS certificate, or ``to``, the address to which the user's
         own reverse proxy must forward.
@@ -83,6 +88,17 @@ class ShareLinks:
             raise system_refused(error, "failed to save the share links", path=self._file) from error
         return None
 
+    def remember_secrets(self) -> None:
+        """Record that the rules have secrets, which limits the links to play and to watch for good."""
+        self.has_had_secrets = True
+        if self._proxy is not None:
+            self._proxy.has_had_secrets = True
+        try:
+            if not self._marker.exists():
+                write_atomically(self._marker, b"", mode=0o600)
+        except OSError as error:
+            raise system_refused(error, "failed to record that the rules have secrets", path=self._marker) from error
+
     async def close(self) -> None:
         """Stop the share proxy and disconnect all guests. The stored secrets stay valid for the next start."""
         proxy = self._proxy
@@ -98,11 +114,11 @@ class ShareLinks:
         Raise InvalidField for an invalid address, and for a damaged ``share.json`` unless the request renews the
         secrets.
         """
-        new_secrets = {name: secrets.token_urlsafe(16) for name in _LINK_NAMES}
+        new_secrets = {name: secrets.token_urlsafe(16) for name in LINK_ROLES}
         settings = {"at": "auto", "public": "", "port": str(DEFAULT_PORT), **new_secrets}
         try:
             stored = json.loads(self._file.read_text()) if self._file.exists() else settings
-            stored = {"player": new_secrets["player"]} | stored  # an earlier release has stored only two secrets
+            stored = {name: new_secrets[name] for name in _LATER_LINKS} | stored
             # The concatenation raises TypeError for a value that is not a string.
             settings = {name: "" + stored[name] for name in settings}
             if request.renew:
@@ -150,8 +166,9 @@ class ShareLinks:
             )
             raise InvalidField(message, field="--at", value=f"{host}:{settings['port']}", remedy=remedy) from error
         settings["port"] = str(listener.getsockname()[1])
-        address, link_secrets = f"{host}:{settings['port']}", {name: settings[name] for name in _LINK_NAMES}
+        address, link_secrets = f"{host}:{settings['port']}", {name: settings[name] for name in LINK_ROLES}
         self._proxy, self._active_settings = ShareProxy(link_secrets, self._gateway), settings
+        self._proxy.has_had_secrets = self.has_had_secrets
         await self._proxy.open(listener, context)
         base_url = settings["public"] or f"https://{address}"
         # The link ends with the certificate's fingerprint, so that client programs can pin the certificate.

@@ -8,6 +8,10 @@ The proxy does not decide which routes a guest may use. It forwards each request
 and the gateway's guard applies that role as it applies the role of a token. A guest's ticket is passed on in a
 header of its own, and the guard then limits the guest to the ticket's agent.
 
+The links to play and to watch must not reveal secrets that the rules get later. Only the gateway knows the exact block
+from which they have some, so the proxy asks it to lower these links. Once the supervisor has seen secrets, they stay
+lowered, because the history keeps the secrets when the module is gone.
+
 The proxy verifies no ticket. It remembers the agent that the gateway has named for one, and from then on applies its
 own limits to that agent instead of the guest's address, which a tunnel makes the same for all guests.
 
@@ -34,6 +38,9 @@ from agentworld_client.access.credentials import Endpoint
 from agentworld_client.access.links import AUDIENCES_PATTERN
 from agentworld_client.identity.player_requests import SIGNATURE_HEADERS
 from agentworld_core.access import (
+    HIDE_ALWAYS,
+    HIDE_AUTO,
+    HIDE_SECRETS_HEADER,
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
     Client,
@@ -74,7 +81,14 @@ UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 _LINK = re.compile(rf"/invite/(?P<secret>[^/.]*?)(?:{AUDIENCES_PATTERN})?(?:\.[^/]*)?(?P<path>/.*)?")
 # A ticket from a subprotocol is decoded, so it could contain a line break.
 _HEADER_VALUE = re.compile(r"[^\x00-\x1f\x7f]*")
-_LINK_ROLES = {"look": Role.READ, "play": Role.SUBMIT, "player": Role.PLAYER}
+LINK_ROLES = {
+    "play": Role.SUBMIT,
+    "player": Role.PLAYER,
+    "look": Role.READ,
+    "look_all": Role.READ,
+    "play_all": Role.SUBMIT,
+}
+_LINKS_WITHOUT_SECRETS = ("look", "play")
 # Authorization and the role limit must never be listed, because the proxy sets them itself. Neither must
 # Sec-WebSocket-Protocol, which can carry tokens.
 _FORWARDED_HEADERS = (
@@ -94,16 +108,17 @@ _NOT_INVITED_PAGE = """<!doctype html>
 class ShareProxy:
     """A reverse proxy that gives guests with a valid share link restricted access to the world's gateway.
 
-    ``secrets`` has an entry for each link: ``look`` has the role Read, ``play`` has Submit, and ``player`` has Player.
-    ``gateway`` returns the gateway's current endpoint.
+    ``secrets`` has an entry for each link of ``LINK_ROLES``. ``gateway`` returns the gateway's current endpoint.
     """
 
     def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], Endpoint]):
         grants = [
-            TokenGrant(name=name, role=_LINK_ROLES[name].value, digest=token_digest(secret))
+            TokenGrant(name=name, role=LINK_ROLES[name].value, digest=token_digest(secret))
             for name, secret in secrets.items()
         ]
         self._links, self._gateway = ClientRules(tokens=tuple(grants)), gateway
+        self.has_had_secrets = False
+        """Whether the world's rules have had secrets at any time."""
         self._cookie_name = ""
         self._agents_by_digest: BoundedDict[str, str] = BoundedDict(max_size=MAX_KNOWN_TICKETS)
         self._limits, readers = ApiLimits(), StalledReaderMonitor()
@@ -163,9 +178,7 @@ class ShareProxy:
             raise InvalidField("contains a control character", field="token", remedy="copy the link again")
         self._identify_agent(request, ticket)
         forward = self._forward_handshake if path == "/v1/socket" else self._forward
-        return await self._limits.count_agent_requests(
-            request, partial(forward, path=path, role=grant.role, ticket=ticket)
-        )
+        return await self._limits.count_agent_requests(request, partial(forward, path=path, grant=grant, ticket=ticket))
 
     def _identify_agent(self, request: web.Request, ticket: str) -> None:
         """Apply the limits of an agent to a request, if the gateway has named an agent for its ticket."""
@@ -173,18 +186,24 @@ class ShareProxy:
             connection_of(request).identify(Client(role=Role.PLAYER, agent_id=agent_id))
 
     async def _forward_handshake(
-        self, request: web.Request, *, path: str, role: str, ticket: str
+        self, request: web.Request, *, path: str, grant: TokenGrant, ticket: str
     ) -> web.StreamResponse:
         """Forward a request for the WebSocket. A request without an upgrade gets the gateway's error."""
         if "Upgrade" not in request.headers:
-            return await self._forward(request, path=path, role=role, ticket=ticket)
+            return await self._forward(request, path=path, grant=grant, ticket=ticket)
         check_origin(request)
         acceptance = build_handshake_response(request)
         with self._limits.socket(request):
-            return await self._forward(request, path=path, role=role, ticket=ticket, acceptance=acceptance)
+            return await self._forward(request, path=path, grant=grant, ticket=ticket, acceptance=acceptance)
 
     async def _forward(
-        self, request: web.Request, *, path: str, role: str, ticket: str, acceptance: web.StreamResponse | None = None
+        self,
+        request: web.Request,
+        *,
+        path: str,
+        grant: TokenGrant,
+        ticket: str,
+        acceptance: web.StreamResponse | None = None,
     ) -> web.StreamResponse:
         """Forward a request to the gateway, and stream the response back within the connection's memory budget.
 
@@ -198,7 +217,9 @@ class ShareProxy:
         url = type(request.rel_url)(f"{gateway.url}{path}?{request.rel_url.raw_query_string}", encoded=True)
         names = _FORWARDED_HEADERS if acceptance is None else (*_FORWARDED_HEADERS, *_HANDSHAKE_HEADERS)
         headers = {name: request.headers[name] for name in names if name in request.headers}
-        headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: role, GUEST_HEADER: request.remote or ""}
+        headers |= {"Via": "1.1 door", ROLE_LIMIT_HEADER: grant.role, GUEST_HEADER: request.remote or ""}
+        if grant.name in _LINKS_WITHOUT_SECRETS:
+            headers[HIDE_SECRETS_HEADER] = HIDE_ALWAYS if self.has_had_secrets else HIDE_AUTO
         if ticket:
             headers[PLAYER_TOKEN_HEADER] = ticket
         if gateway.credentials.token:

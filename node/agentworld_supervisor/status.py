@@ -243,7 +243,7 @@ class WorldState:
     undeclared_modules: tuple[str, ...] = ()
     """The IDs of the active modules that neither a WorldModule nor the genesis declares."""
     may_have_secrets: bool = True
-    """False only if the nodes report that no active module hides data from players, and no other is being deployed."""
+    """False only if no module of this world has ever hidden data from players, and none is being deployed."""
     access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """For a protected world, its ``status.access`` as on Kubernetes. Each token also has the ``file`` that holds it."""
 

@@ -44,6 +44,11 @@ class StatusPoller:
             {node_id: None if isinstance(response, Startup) else response for node_id, response in by_node.items()}
         )
 
+    async def fetch_latest(self) -> list[NodeStatus]:
+        """Return the current statuses of the polled nodes that respond, without recording them."""
+        responses = await asyncio.gather(*map(self._fetch_status, self._ports))
+        return [response for response in responses if isinstance(response, NodeStatus)]
+
     def record(self, responses: Mapping[str, NodeStatus | None]) -> None:
         """Record the results of a poll by node ID. A node with None did not respond, and keeps its last status."""
         self.answered = frozenset(node_id for node_id, response in responses.items() if response is not None)

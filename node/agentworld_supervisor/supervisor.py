@@ -17,7 +17,7 @@ import logging
 import os
 import shlex
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from agentworld_client.access.credentials import Endpoint
 from agentworld_client.access.links import add_audiences
 from agentworld_client.access.projects import is_copy
 from agentworld_client.governance.client import subscription_warnings
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import true
 from agentworld_control.health import mark_unobserved
@@ -144,10 +145,18 @@ class Supervisor:
         async with self._share_lock:
             try:
                 await self._share_links.apply(request)
+                if not request.off:
+                    # `dev` deploys without the supervisor, whose last poll may be older than the rules.
+                    self._note_secrets(await self._poller.fetch_latest())
                 if request.renew and self._reconciler is not None:
                     await self._reconciler.revoke_tickets()
             finally:
                 self._publish_links()
+
+    def _note_secrets(self, statuses: Iterable[NodeStatus]) -> None:
+        if any(module.hides for status in statuses for module in status.modules or ()):
+            self._share_links.remember_secrets()
+            self.state = dataclasses.replace(self.state, may_have_secrets=True)
 
     def _publish_links(self) -> None:
         """Put the share links into ``state``. The players' link names the audiences whose tokens clients may send."""
@@ -306,7 +315,8 @@ class Supervisor:
         return applied
 
     def _with_resources(self, state: WorldState) -> WorldState:
-        return self._agent_keys.with_agent_keys(self._modules.with_modules(self._limits.with_limits(state)))
+        state = self._agent_keys.with_agent_keys(self._modules.with_modules(self._limits.with_limits(state)))
+        return dataclasses.replace(state, may_have_secrets=state.may_have_secrets or self._share_links.has_had_secrets)
 
     def _merge(
         self, manifests: Sequence[LoadedManifest], *, prune: bool = False
@@ -549,6 +559,7 @@ class Supervisor:
             await fleet.rotate_logs()
             rotate_log(self._world_dir.folder / OUTPUT_FILE)
             result = await reconciler.run_once()
+            self._note_secrets(result.observed.statuses.values())
             copy_faults = tuple((reasons.WORLD_COPIED, warning) for warning in await self._find_running_copies())
         except Exception as error:
             cause = as_agentworld_error(error, "reconciliation failed", path=self._world_dir.folder)

@@ -18,6 +18,7 @@
     original-bucket.json          after the reset of a copy: the backup location of its original
     time.json                     whether the world is paused, and its speed
     share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
+    share.private                 exists once the rules have had secrets, which the links to play and to watch hide
     secrets/                      the entries of the Secrets that the World refers to, readable only by the owner
     access/                       for a protected world: its access policy, internal key and token rotations
     tokens/<name>                 the current value of each generated token

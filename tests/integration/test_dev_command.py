@@ -205,12 +205,8 @@ async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_s
         assert qr_code(links["play"]) in dev.text()
 
         inn.write_text(f"{rules}    emit('inn.whispers', to=['ada'])\n", encoding="utf-8")
-        await dev.says("the rules now have secrets")
-
-        async def is_safe() -> bool:
-            return qr_code(links["player"]) in (await run_cli("share", "inn")).stdout
-
-        await until(is_safe, "the QR code is the link of a player")
+        await dev.says("inn 1.0.1 is active")
+        assert qr_code(links["player"]) in (await run_cli("share", "inn")).stdout
 
         inn.write_text(f"{rules}guests = rows('guests', private=True)\n", encoding="utf-8")
 
@@ -219,6 +215,14 @@ async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_s
 
         gateway = dev.text().partition("open the web UI: ")[2].split()[0]
         await until(is_noted, "status notes that the secrets are readable")
+
+        inn.write_text(f"{rules}guests = rows('guests')\n", encoding="utf-8")
+        await dev.says("publish guests")
+        await dev.says("inn 1.0.2 stays active")
+
+        inn.write_text(rules, encoding="utf-8")
+        await dev.says("inn 1.0.3 is active")
+        assert qr_code(links["player"]) in (await run_cli("share", "inn")).stdout, "the history still has secrets"
     assert "inn 1.0.0 is active" in dev.text()
     assert 'inn.asks {"fee"' not in dev.text()
     assert "inn.py --quiet --share" in dev.text(), "the command that goes on has both"

@@ -68,6 +68,8 @@ class Observer:
         with reading(call.world):
             script = load_script(code, limited=is_exhausted)
             script.observer = self
+            # A stored build may accept any value for the field `to` of an event.
+            script.checks_recipients = isinstance(result, CallFailed)
             try:
                 output = script.call(decode_input(call))
             except bdb.BdbQuit:

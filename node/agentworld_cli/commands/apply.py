@@ -12,7 +12,6 @@ import typer
 from agentworld_cli.app import Answer, app, command
 from agentworld_cli.formats import Output
 from agentworld_cli.local.apply_results import applied_answer
-from agentworld_cli.local.sharing import RENEW_LINKS
 from agentworld_cli.local.world_choice import (
     check_project,
     choose_from_manifests,
@@ -65,8 +64,6 @@ def apply(
             # stored only if the manifests are valid.
             await client.apply(choice.reading.manifests, dry_run=True, prune=prune)
             store_access_secrets(choice)
-        before = await client.world()
-        is_shared_openly = bool(before.shared) and not before.may_have_secrets
         applied = await client.apply(choice.reading.manifests, dry_run=False, prune=prune)
         notices = store_secrets(choice)
         if wait:
@@ -76,10 +73,6 @@ def apply(
                 *state.describe_unregistered(),
                 *state.describe_warnings(),
             ]
-            if is_shared_openly and state.may_have_secrets:
-                notices.append(f"the rules now have secrets, {RENEW_LINKS}")
-        elif is_shared_openly and (await client.world()).modules:
-            notices.append(f"new rules may have secrets, {RENEW_LINKS}")
         return dataclasses.replace(applied, notices=(*applied.notices, *notices))
 
     files = filename or default_manifest_files()

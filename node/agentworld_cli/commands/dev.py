@@ -27,7 +27,7 @@ from agentworld_cli.dev.target import choose_target, dev_world_dir, dev_world_na
 from agentworld_cli.dev.time_keys import handle_time_keys
 from agentworld_cli.formats import Output, print_json
 from agentworld_cli.genesis_options import FuelLimit, Seed, genesis_fields
-from agentworld_cli.local.sharing import RENEW_LINKS, share_world
+from agentworld_cli.local.sharing import share_world
 from agentworld_cli.local.supervision import clear_world, log_to_file, migration_notices
 from agentworld_cli.local.world_choice import minimal_manifests
 from agentworld_cli.local_worlds import (
@@ -38,7 +38,6 @@ from agentworld_cli.local_worlds import (
     world_state_for_gateway,
 )
 from agentworld_cli.options import OutputOption, Settings, Share
-from agentworld_cli.output import console
 from agentworld_cli.world_view import print_links
 from agentworld_core.errors import (
     InvalidField,
@@ -160,7 +159,8 @@ async def dev(
         ]
         if output is not Output.json:
             jobs.append(handle_time_keys(address, world_outlives=not world_task))
-            jobs.append(watch_share_links(address, sources, should_print=share))
+            if share:
+                jobs.append(print_share_links(address, sources))
         await _run_until_stopped(jobs, world_task)
     if world_task is None:
         print_message(output, {"gateway": address}, f"the world at {address} keeps running with the active rules")
@@ -294,19 +294,12 @@ async def _run_dev_world(
         print_message(output, {"world": name, "stopped": True}, message)
 
 
-async def watch_share_links(gateway: str, sources: Sequence[WatchedFile], *, should_print: bool) -> None:
-    """Print the links after the first builds, and warn if a save adds secrets to a shared world, until cancelled."""
-    had_secrets = None
+async def print_share_links(gateway: str, sources: Sequence[WatchedFile]) -> None:
+    """Print the links after the first builds, and then wait until cancelled."""
     while True:
         await asyncio.sleep(POLL_SECONDS)
-        has_secrets = any(source.may_have_secrets for source in sources)
-        if has_secrets == had_secrets or not all(source.was_tried for source in sources):
-            continue
-        state = await world_state_for_gateway(gateway)
-        if state is None:
-            continue
-        if had_secrets is None and should_print:
-            print_links(replace(state, may_have_secrets=has_secrets or state.may_have_secrets))
-        elif state.shared and has_secrets and had_secrets is False:
-            console.print(f"the rules now have secrets, {RENEW_LINKS}", style="yellow")
-        had_secrets = has_secrets
+        if all(source.was_tried for source in sources) and (state := await world_state_for_gateway(gateway)):
+            break
+    has_secrets = any(source.may_have_secrets for source in sources)
+    print_links(replace(state, may_have_secrets=has_secrets or state.may_have_secrets))
+    await asyncio.Event().wait()

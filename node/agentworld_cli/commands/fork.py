@@ -31,6 +31,7 @@ from agentworld_cli.verification import new_sandbox
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.governance.disclosure import check_fork
 from agentworld_client.query.bounds import Moment
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
@@ -38,6 +39,7 @@ from agentworld_core.ids import check_id
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.ledger.solo import is_solo
+from agentworld_core.messages import genesis_module
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.world.modules.capacity import DEFAULT_STATE_LIMIT, MAX_STATE_LIMIT, state_limit, state_size
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, fuel_limit_of
@@ -134,6 +136,7 @@ async def fork(
         initial_state = export_fork_state(chain)
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
         new_modules = [(manifest, code) for manifest, code in versions if manifest is not None]
+        check_fork(chain.tree, [genesis_module(manifest, code) for manifest, code in new_modules])
         spec: dict[str, Any] = genesis_spec(initial_state, [manifest for manifest, _ in new_modules])
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"

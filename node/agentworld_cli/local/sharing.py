@@ -27,9 +27,6 @@ from agentworld_supervisor.status import WorldState
 
 AT_VARIABLE = "AGENTWORLD_SHARE_AT"
 
-RENEW_LINKS = "which the earlier link to play shows; to revoke it and get new links, run `agentworld share --renew`"
-"""The end of a notice about secrets in a world that was shared without any."""
-
 
 def default_share_request() -> ShareRequest:
     """Return the request that ``--share`` sends, which takes the address from AGENTWORLD_SHARE_AT."""

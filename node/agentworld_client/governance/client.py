@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from agentworld_client.agent import ConnectedAgent, commit, refusal_error
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance.disclosure import check_disclosure, describe_module, has_rows, private_tables
 from agentworld_client.scripts.event_names import suggest_event
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
@@ -38,9 +39,11 @@ from agentworld_core.world.modules.state_records import (
     ArtifactRecord,
     ChangesRecord,
     ManifestRecord,
+    PreviousRecord,
     ProposalCount,
     ProposalRecord,
     RegistryRecord,
+    RowCount,
 )
 from agentworld_core.world.state import Record
 
@@ -103,6 +106,7 @@ class Governor:
         artifact = await read_record(self._client, ArtifactRecord, content_id(code))
         pieces = split_artifact(code)[0 if artifact is None else artifact.received :]
         changes = await self.changes_for(manifest, activate=True)
+        await check_secrets(self._client, changes, code=code)
         uploads = [self._agent.act(ARTIFACT_PUT, piece) for piece in pieces]
         await commit_all(self._client, [*uploads, await self._sign_creation(changes)])
         # The proposal's number is known only after the commit, because another proposal may have come first.
@@ -123,7 +127,9 @@ class Governor:
         """Create a governance proposal for a set of changes, such as a module upgrade, and return its number.
 
         The proposal records the hash of the world's current configuration (its manifest) as the base of the changes.
+        Raises SecretsDisclosed if the changes would publish secrets.
         """
+        await check_secrets(self._client, dict(changes))
         await commit(self._client, await self._sign_creation(dict(changes)))
         return await self._latest_own_proposal()
 
@@ -146,7 +152,11 @@ class Governor:
         )
 
     async def shadow(self, number: int) -> dict[str, Any]:
-        """Run a proposal as a dry run, and return the report, whose ``status`` is ``ok`` or ``failed``."""
+        """Run a proposal as a dry run, and return the report, whose ``status`` is ``ok`` or ``failed``.
+
+        Raises SecretsDisclosed if the proposal would publish secrets. It then stays without a dry run.
+        """
+        await check_secrets(self._client, await self.changes(number))
         try:
             await self._act(PROPOSAL_SHADOW, {"proposal": number})
         except ActionNotTaken as error:
@@ -159,7 +169,8 @@ class Governor:
         await self._act(PROPOSAL_APPROVE, {"proposal": number})
 
     async def apply(self, number: int) -> None:
-        """Apply an approved proposal, which activates its changes."""
+        """Apply an approved proposal, which activates its changes. Raises SecretsDisclosed as ``shadow`` does."""
+        await check_secrets(self._client, await self.changes(number))
         await self._act(PROPOSAL_APPLY, {"proposal": number})
 
     async def reject(self, number: int, reason: str) -> None:
@@ -212,6 +223,49 @@ async def build_changes(client: GatewayClient, manifest: dict[str, Value], *, ac
     if activate:
         changes["activate"] = [{"module_id": module.module_id, "version": module.version}]
     return changes
+
+
+async def check_secrets(client: GatewayClient, changes: dict[str, Value], *, code: bytes = b"") -> None:
+    """Raise SecretsDisclosed if a change set would show players the private data of a module.
+
+    ``code`` is the code of a new version, which need not be in the ledger yet.
+    """
+    if not changes:
+        return
+    change_set = parse_changes(changes)
+    proposed = {(item.module_id, item.version): item.manifest for item in (*change_set.register, *change_set.upgrade)}
+    rollbacks = [item.module_id for item in change_set.rollback]
+
+    async def describe(module_id: str, version: str) -> Mapping[str, Any] | None:
+        """Return None for a version with a missing or invalid part, which the world's dry run reports."""
+        registered = await read_record(client, RegistryRecord, module_id, version) if version else None
+        try:
+            manifest = parse_manifest(registered.manifest if registered else proposed[module_id, version])
+        except (KeyError, InvalidField):
+            return None
+        if content_id(code) == manifest.wasm_hash:
+            return describe_module(manifest, code)
+        artifact = await read_record(client, ArtifactRecord, manifest.wasm_hash)
+        if artifact is None or not artifact.complete:
+            return None
+        return describe_module(manifest, await client.blob(manifest.wasm_hash))
+
+    activations = {item.module_id: item.version for item in change_set.activate}
+    for module_id in (*activations, *rollbacks):
+        previous = await read_record(client, PreviousRecord, module_id)
+        previous_version = previous.version if previous else ""
+        # A deactivated module keeps its data, which its last version has described.
+        active = await read_record(client, ActiveRecord, module_id)
+        old = await describe(module_id, active.version if active else previous_version)
+        if old is None or not (old.get("view") or private_tables(old)):
+            continue
+        new = await describe(module_id, activations.get(module_id, previous_version))
+        if new is None:
+            continue
+        if module_id in rollbacks:
+            old = {**old, "view": False}  # a rollback restores the state that its version had, but keeps the rows
+        sizes = {name: await read_record(client, RowCount, module_id, name) for name in private_tables(old)}
+        check_disclosure(module_id, old, new, filled=[name for name, size in sizes.items() if has_rows(size)])
 
 
 async def commit_all(client: GatewayClient, actions: list[ActionEnvelope]) -> int:

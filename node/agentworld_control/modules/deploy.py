@@ -10,9 +10,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance.client import read_record
+from agentworld_client.governance.client import SHADOW_FAILED, check_secrets, read_record
+from agentworld_client.governance.disclosure import SecretsDisclosed
 from agentworld_client.governance.proposal_diff import changes_for_clients
-from agentworld_control.conditions import DRIFTED
+from agentworld_control.conditions import DRIFTED, DRY_RUN_FAILED
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.checkpoint import Checkpoint, is_same_revision, parse_checkpoint
 from agentworld_control.modules.ledger import LedgerView, Target, read_ledger, read_module, read_registry
@@ -120,6 +121,9 @@ async def _converge(
             stored = checkpoint.encode()
             if save is not None:
                 await save(stored)
+        if plan.actions and target.module and (disclosure := await _find_disclosure(client, view, target.module)):
+            failed = replace(plan.deployment, reason=DRY_RUN_FAILED, code=SHADOW_FAILED, detail=disclosure)
+            plan = replace(plan, deployment=failed, actions=())
         # The same plan comes up again if the node that answered has not yet seen the block with these actions.
         if not plan.actions or plan.actions in submitted:
             for_clients = () if plan.deployment.reason == DRIFTED else checkpoint.for_clients
@@ -131,6 +135,15 @@ async def _converge(
             attempt = attempt_fingerprint(view, plan.actions, view.preconditions)
             checkpoint = replace(checkpoint, refused_attempt=attempt, refusal_code=refusal.code, refusal=str(refusal))
     raise Busy(f"other proposals kept interrupting the deployment of {target.module_id}", remedy="try again later")
+
+
+async def _find_disclosure(client: GatewayClient, view: LedgerView, module: BuiltModule) -> str:
+    """Return the error and its remedy if the module would publish stored secrets, or else an empty string."""
+    try:
+        await check_secrets(client, view.changes, code=module.code)
+    except SecretsDisclosed as error:
+        return str(error)
+    return ""
 
 
 async def _find_release(

@@ -149,6 +149,8 @@ def degraded_conditions(
 def describe_deployment(state: Deployment, *, download: str = "") -> str:
     """Describe the state of a deployment, and the remedy if it cannot continue automatically."""
     active = f"{state.module_id} {state.version} is active" if state.version else f"{state.module_id} is not active"
+    if state.reason == conditions.DRY_RUN_FAILED and not state.proposal:
+        return f"the dry run failed: {state.detail}"
     if state.reason in _STALLED_MESSAGES:
         # A deleted WorldModule has neither a source nor annotations.
         reapply = _DEACTIVATE.format(state.module_id) if state.is_deactivation else _REAPPLY

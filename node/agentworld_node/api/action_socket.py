@@ -279,7 +279,9 @@ class ActionSocket(asyncio.Protocol):
                 if size >= PIECE_BYTES:
                     self.schedule()
                     break
-        self._transport.write(b"".join(messages))
+        self._connection.confirm_write()
+        if not self._transport.is_closing():
+            self._transport.write(b"".join(messages))
         self._active_at, self._has_answered = time.monotonic(), True
 
     def _read(self, *, is_next: bool) -> None:

@@ -60,6 +60,10 @@ class HiddenParts:
     def __init__(self) -> None:
         self._by_hash: dict[str, tuple[str, ...]] = {}
 
+    def exist(self, tree: Tree) -> bool:
+        """Return whether any active module of a state hides data from players."""
+        return any(self.read(tree).values())
+
     def read(self, tree: Tree) -> dict[str, tuple[str, ...]]:
         """Return the result of ``hidden_parts`` for each active module of a state, by module id."""
         table, previous = open_table(tree), self._by_hash

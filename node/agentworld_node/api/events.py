@@ -201,7 +201,8 @@ class _Stream:
 
     def __init__(self, request: web.Request, limits: ApiLimits, *, compress: bool):
         self.request, self.limits = request, limits
-        self.account = connection_of(request).account
+        self._connection = connection_of(request)
+        self.account = self._connection.account
         # X-Accel-Buffering stops nginx from delaying events until its buffer is full.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
         self._compressor = None
@@ -218,6 +219,7 @@ class _Stream:
         """Send data immediately, and wait until the kernel accepts it. A slow client delays only its own stream."""
         if self._compressor is not None:
             text = await offload(len(text), _compress, self._compressor, text)
+        self._connection.confirm_write()
         await write_piece(self.request, self.response, text)
         self._last_write_at = asyncio.get_running_loop().time()
 

@@ -3,6 +3,10 @@
 The decisions are in ``agentworld_core.access``. A route that declares no role is refused to everyone. The guard also
 checks the requests in progress again every second, so that revoking a token or banning its agent ends its streams.
 A submission is also checked again right before its actions enter the mempool (``recheck``).
+
+A proxy can ask that a guest has only the rights of a player while the rules have secrets. The rules can get secrets
+between the start of a request and its answer, so such a request is also checked after its data has been read, right
+before each write (``Connection.before_write``).
 """
 
 from __future__ import annotations
@@ -15,6 +19,9 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_core.access import (
+    HIDE_ALWAYS,
+    HIDE_AUTO,
+    HIDE_SECRETS_HEADER,
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
     AccessPolicy,
@@ -67,11 +74,13 @@ class Guard:
         metrics: Metrics,
         *,
         is_banned: Callable[[str], bool],
+        has_secrets: Callable[[], bool],
     ):
         self._roles = roles
         self._access = access
         self._metrics = metrics
         self._is_banned = is_banned
+        self._has_secrets = has_secrets
         self._players = None if access is None else PlayerVerifier(access.issuer_keys)
         # The requests in progress are grouped, so that thousands of streams with one token need only one check.
         self._in_progress: dict[Attempt, set[Connection]] = {}
@@ -80,7 +89,7 @@ class Guard:
     async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Run the handler if the request is allowed, and otherwise raise the reason."""
         connection = connection_of(request)
-        client = None
+        client = connection.before_write = None
         try:
             attempt = self._describe(request, connection)
             permit = connection.permit
@@ -99,7 +108,9 @@ class Guard:
             raise
         finally:
             connection.identify(client)
-        if self._access is None:
+        if attempt.hide_secrets == HIDE_AUTO and not permit.was_lowered:
+            connection.before_write = self._end_if_lowered
+        elif self._access is None:
             return await handler(request)
         connections = self._in_progress.setdefault(attempt, set())
         connections.add(connection)
@@ -112,7 +123,7 @@ class Guard:
 
     def recheck(self, connection: Connection) -> AgentWorldError | None:
         """Return the reason why the current request of a connection may not submit any more, or None if it may."""
-        if self._access is None:
+        if self._access is None and connection.before_write is None:
             return None
         try:
             client = self._current_client(connection)
@@ -121,6 +132,14 @@ class Guard:
         if client is connection.client or client == connection.client:
             return None
         return NotAvailable("the client's role has changed", remedy="send the actions again", retry_after_ms=1)
+
+    def _end_if_lowered(self, connection: Connection) -> None:
+        """Disconnect a guest who was admitted before the rules had secrets. It gets its new role when it returns."""
+        if self._has_secrets():
+            connection.abort()
+
+    def _must_lower(self, attempt: Attempt) -> bool:
+        return attempt.hide_secrets == HIDE_ALWAYS or (attempt.hide_secrets == HIDE_AUTO and self._has_secrets())
 
     async def add_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """Tell a restricted client its role, and keep shared caches from serving its response to other clients."""
@@ -142,7 +161,7 @@ class Guard:
 
     async def end_revoked_requests(self) -> None:
         """Disconnect, until canceled, the requests in progress that the current policy no longer allows."""
-        while self._access is not None:
+        while True:
             await sleep_aligned(RECHECK_INTERVAL_SECONDS)
             for count, connections in enumerate(list(self._in_progress.values()), 1):
                 if not count % CHECKS_PER_TURN:
@@ -188,7 +207,12 @@ class Guard:
             token = offered_token(request, TOKEN_PREFIX) if token is None else token
             guest_token = offered_token(request, PLAYER_TOKEN_PREFIX) if guest_token is None else guest_token
         role_limit = _ROLE_LIMITS[limit] if limit else None
-        return Attempt(required, token, guest_token, role_limit, connection.is_internal, connection.is_encrypted)
+        hide_secrets = headers.get(HIDE_SECRETS_HEADER)
+        if hide_secrets not in (None, HIDE_ALWAYS, HIDE_AUTO):
+            raise InvalidField(f"must be {HIDE_ALWAYS} or {HIDE_AUTO}", field=HIDE_SECRETS_HEADER)
+        return Attempt(
+            required, token, guest_token, role_limit, connection.is_internal, connection.is_encrypted, hide_secrets
+        )
 
     def _current_client(self, connection: Connection) -> Client:
         """Return the client of an admitted request under the current policy, or raise why it is no longer allowed."""
@@ -204,6 +228,8 @@ class Guard:
     def _reuse(self, permit: Permit) -> Client | None:
         """Return the client of a permit, or None if anything has changed on which the decision depends."""
         client, access = permit.client, self._access
+        if permit.attempt.hide_secrets and permit.was_lowered != self._must_lower(permit.attempt):
+            return None
         if client is None or access is None:
             return client
         if permit.policy is not access.policy or (permit.expires_at_ms and unix_ms() >= permit.expires_at_ms):
@@ -215,7 +241,7 @@ class Guard:
     def _grant(self, permit: Permit, client: Client) -> None:
         """Record in a permit that its attempt is allowed for this client. Raise the reason if it is not."""
         authorize(client, permit.attempt.required)
-        permit.client = client
+        permit.client, permit.was_lowered = client, self._must_lower(permit.attempt)
         if self._access is None or self._players is None:
             return
         policy = permit.policy = self._access.policy
@@ -235,6 +261,8 @@ class Guard:
         client = self._authenticate(policy, attempt.token, is_internal_port=attempt.is_internal_port)
         if attempt.role_limit is not None:
             client = limit_role(client, attempt.role_limit)
+        if self._must_lower(attempt):
+            client = limit_role(client, Role.PLAYER)
         if policy is None or policy.players is None:
             return client
         if client.role is Role.NONE and attempt.required in _CLIENT_ROLES:

@@ -17,6 +17,7 @@ class Attempt(NamedTuple):
     role_limit: Role | None
     is_internal_port: bool
     is_encrypted: bool
+    hide_secrets: str | None
 
     def __repr__(self) -> str:
         return f"<attempt that requires the role {self.required.value}>"  # without the tokens
@@ -29,12 +30,14 @@ class Permit:
     with a few comparisons.
     """
 
-    __slots__ = ("attempt", "client", "expires_at_ms", "issuer_keys", "policy")
+    __slots__ = ("attempt", "client", "expires_at_ms", "issuer_keys", "policy", "was_lowered")
 
     def __init__(self, attempt: Attempt):
         self.attempt = attempt
         self.client: Client | None = None
         self.policy: AccessPolicy | None = None
         self.issuer_keys: tuple[SigningKey, ...] = ()
+        self.was_lowered = False
+        """Whether the client was limited to the rights of a player, because the rules have secrets."""
         self.expires_at_ms = 0
         """The Unix time from which one of the tokens is rejected, or 0 if none expires."""

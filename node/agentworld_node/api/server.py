@@ -50,7 +50,7 @@ from agentworld_node.alerts.sinks import alert_to_json
 from agentworld_node.api import requests
 from agentworld_node.api.action_socket import ACTION_SOCKETS, ActionSockets, action_socket
 from agentworld_node.api.connections import BoundedRunner, bounded_memory
-from agentworld_node.api.descriptions import Descriptions
+from agentworld_node.api.descriptions import Descriptions, HiddenParts
 from agentworld_node.api.events import SSE, block_events, serve_events
 from agentworld_node.api.guard import Guard
 from agentworld_node.api.hosts import build_host_check
@@ -138,6 +138,7 @@ def build_app(node: Node) -> web.Application:
     }
     host_check = build_host_check(node.config.http_host, node.settings_file)
     operations = (*OPERATIONS, OPENAPI_OPERATION)
+    hidden_parts = HiddenParts()
     guard = Guard(
         {operation.route.handler: operation.role for operation in operations},
         node.access_file,
@@ -147,6 +148,8 @@ def build_app(node: Node) -> web.Application:
             and node.ledger.executes
             and node.access_file.bans.is_banned(node.ledger.chain.tree, agent_id)
         ),
+        # A node that does not execute blocks cannot read the rules.
+        has_secrets=lambda: not node.ledger.executes or hidden_parts.exist(node.ledger.chain.tree),
     )
     limits, query_check = ApiLimits(), build_query_check(query_parameters)
     middlewares = [

@@ -16,8 +16,8 @@ export const isPrivateTable = (module, table) => describedModule(module)?.privat
 /** Create the mark of a private table. The list is empty for a public table. */
 export function tableMarks(module, table) {
   if (!isPrivateTable(module, table)) return [];
-  const visible = describedModule(module).view ? "the result of the view" : "the row under its own ID";
-  return createMark("private", `A player sees only ${visible}`);
+  const visible = describedModule(module).view ? "only the result of the view" : "nothing of this table";
+  return createMark("private", `A player sees ${visible}`);
 }
 
 /** Create the mark of a module whose state is hidden by a view. The list is empty for any other module. */

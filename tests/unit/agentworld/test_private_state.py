@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import json
 import re
 from pathlib import Path
@@ -10,6 +11,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from agentworld.embedded_source import restore_files
+from agentworld.modules import RECORDED_BUILDS
 from agentworld.world import RuleFailed, World
 from agentworld_cli.app import app
 from agentworld_client.description import described_by, description_of
@@ -27,12 +30,16 @@ from agentworld_client.visibility import (
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.world.events import _APPLY
 from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.modules.provenance import is_built_differently
+from agentworld_sandbox import scripts
 from agentworld_sandbox.scripts import build_script
 
 pytestmark = pytest.mark.filterwarnings("ignore:a view fails if it changes")
 
 GUIDE = (Path(__file__).parents[3] / "docs/guides/private-state.md").read_text(encoding="utf-8")
 HASH = re.compile("[0-9a-f]{64}")
+
+MODES = pytest.mark.parametrize("mode", [{}, {"native": True}, {"fast": True}], ids=["module", "native", "fast"])
 
 VAULT = """
 CODE = "open-sesame"
@@ -164,15 +171,19 @@ def test_an_agent_named_like_the_key_of_a_private_row_does_not_get_the_row(vault
 
 
 @pytest.mark.slow
-def test_a_script_without_a_view_serves_the_own_row_even_beside_a_script_with_one(tmp_path):
-    world = World([save(tmp_path, "vault", VAULT), save(tmp_path, "pack", PACK)])
-    for agent in world.agents(["ada", "bob"]):
-        agent.act("pack.bite")
-        agent.act("vault.deal", player=agent.id, card="ace")
-    state = player_state(world)
-    assert state.view("ada")["rows"] == {"pack.wolves": {"name": "ada"}, "vault.scores": 0}
-    assert state.rows("ada", "pack.wolves") == {"rows": {"ada": {"name": "ada"}}, "more": False}
-    assert state.rows("ada", "pack.wolves", prefix="bob") == {"rows": {}, "more": False}
+@MODES
+@pytest.mark.parametrize("is_first", [True, False], ids=["registered before the row", "registered after it"])
+def test_without_a_view_no_agent_sees_the_private_row_with_its_name(tmp_path, mode, is_first):
+    world = World(save(tmp_path, "pack", PACK), rows={"pack.wolves": {"initial": {"name": "hidden"}}}, **mode)
+    if is_first:
+        world.agent("deck")
+    world.agent("hidden").act("pack.bite", key="deck")
+    for game in (world, world.fork("copy")):
+        for guest in game.agents(["deck", "initial"]):
+            assert game.view(guest.id)["rows"] == {}
+            assert player_state(game).rows(guest.id, "pack.wolves") == {"rows": {}, "more": False}
+            guest.act("agent.leave")
+            assert game.view(guest.id)["rows"] == {}
 
 
 @pytest.mark.slow
@@ -199,7 +210,7 @@ def rank(state, action):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", [{}, {"native": True}, {"fast": True}], ids=["module", "native", "fast"])
+@MODES
 def test_a_refusal_names_a_missing_field_only_if_the_name_is_not_from_the_state(tmp_path, mode):
     world = World(save(tmp_path, "pack", PACK + RANKING), **mode)
     ada, bob = world.agents(["ada", "bob"])
@@ -272,7 +283,7 @@ def test_a_private_table_with_an_empty_name_is_private(tmp_path):
     world = World(save(tmp_path, "pack", PACK.replace('rows("wolves"', 'rows(""')))
     for agent in world.agents(["ada", "bob"]):
         agent.act("pack.bite")
-    assert player_state(world).rows("bob", "pack.")["rows"] == {"bob": {"name": "bob"}}
+    assert player_state(world).rows("bob", "pack.")["rows"] == {}
 
 
 @pytest.mark.slow
@@ -316,16 +327,110 @@ def test_the_build_explains_a_mistaken_declaration(tmp_path, source, message):
         World(save(tmp_path, "open", OPEN + source))
 
 
-@pytest.mark.parametrize(
-    ("recipients", "is_seen"),
-    [("bob", True), ([3, 4], True), (None, True), (["cy"], True), (["bob"], False), ([], False), ([None], False)],
-)
-def test_only_a_list_of_recipients_makes_an_event_private(open_template, recipients, is_seen):
+@pytest.mark.parametrize(("recipients", "is_seen"), [(["cy"], True), (["bob"], False), ([], False)])
+def test_a_list_of_recipients_makes_an_event_private(open_template, recipients, is_seen):
     world = open_template.fork("game")
     ada, *_ = world.agents(["ada", "bob", "cy"])
     ada.act("open.tell", to=recipients)
     assert ("open.told" in json.dumps(events_for(world, "cy"))) == is_seen
+
+
+def test_a_stored_event_is_private_only_with_a_list_that_is_no_position():
+    assert [audience_of({"to": value}) for value in ("bob", [3, 4], None, [None])] == [None, None, None, [None]]
     assert audience_of("a payload that is not a map") is None
+
+
+@pytest.mark.slow
+@MODES
+@pytest.mark.parametrize(
+    "call",
+    [
+        'emit("open.told", to=value)',
+        'emit("open.told", **{"to": value})',
+        'say = emit; say("open.told", to=value)',
+    ],
+)
+def test_a_script_without_other_secrets_cannot_publish_an_event_by_a_mistake_in_to(tmp_path, mode, call):
+    values = '["ada", None, {"ada"}, agent("ada"), [agent("ada")], [None], [1], {"ada": 1}]'
+    source = f'@on("open.tell")\ndef tell(state, action, n: int):\n    value = {values}[n]\n    {call}\n'
+    ada = World(save(tmp_path, "open", source), strict=True, **mode).agent("ada")
+    for number in range(8):
+        with pytest.raises(RuleFailed, match=r"to must be a list of agent ids.*rename the field"):
+            ada.act("open.tell", n=number)
+
+
+@pytest.mark.slow
+@MODES
+def test_a_recorded_build_that_does_not_check_recipients_keeps_its_results(tmp_path, monkeypatch, mode):
+    path = save(tmp_path, "open", OPEN)
+    source = path.read_bytes().replace(b"import *", b"import emit, on, start")
+    path.write_bytes(source)
+    current, _ = build_script("open.py", source)
+    with monkeypatch.context() as patch:
+        patch.setattr(scripts, "may_emit_recipients", lambda _trees: False)
+        stored, _ = build_script("open.py", source)
+    assert (is_built_differently(stored), is_built_differently(current)) == (True, False)
+    assert restore_files(stored) == restore_files(current)
+    context = contextvars.copy_context()
+    context.run(RECORDED_BUILDS.set, (stored,))
+    world = context.run(World, path, strict=True, **mode)
+    world.agent("ada").act("open.tell", to="bob")
+    assert "open.told" in [event.name for event in world.events("open.*", agent="ada")]
+
+
+PUBLIC_PACK = PACK.replace(", private=True", "")
+RENAMED_PACK = PACK.replace('rows("wolves"', 'rows("hounds"')
+VIEW = "@view\ndef see(state, agent):\n    return 1\n"
+
+
+def confirm(name):
+    return f'@migration("{name}")\ndef confirm_{len(name)}(state):\n    pass\n'
+
+
+@pytest.mark.slow
+@MODES
+@pytest.mark.parametrize(
+    ("source", "problem", "name"),
+    [
+        (PUBLIC_PACK + VIEW, "would make the private table wolves public", "publish wolves"),
+        (RENAMED_PACK + VIEW, "no longer protects the rows of the private table wolves", "publish wolves"),
+        (PACK, "has no view", "remove view"),
+    ],
+    ids=["public", "renamed", "no view"],
+)
+def test_a_fork_publishes_secrets_only_with_a_migration_that_says_so(tmp_path, mode, source, problem, name):
+    world = World(save(tmp_path, "pack", PACK + VIEW), **mode)
+    world.agent("ada").act("pack.bite")
+    with pytest.raises(InvalidField, match=f'{problem}.*@migration."{name}".'):
+        world.fork("open", [save(tmp_path, "pack", source + confirm("publish wolves-2"))])
+    world.fork("open", [save(tmp_path, "pack", source + confirm(name))])
+
+
+@pytest.mark.slow
+@MODES
+def test_a_parameter_of_a_fork_cannot_publish_a_table(tmp_path, mode):
+    world = World(save(tmp_path, "pack", "SEALED = True\n" + PACK.replace("True", "SEALED")), **mode)
+    with pytest.raises(InvalidField, match="would make the private table wolves public"):
+        world.fork("open", SEALED=False)
+
+
+@pytest.mark.slow
+def test_an_empty_table_can_be_dropped_and_a_confirmation_counts_once(tmp_path):
+    used = confirm("publish wolves")
+    world = World(save(tmp_path, "pack", PACK + used))
+    world.fork("renamed", [save(tmp_path, "pack", RENAMED_PACK + used)])
+    with pytest.raises(InvalidField, match="publish wolves 2"):
+        world.fork("open", [save(tmp_path, "pack", PUBLIC_PACK + used)])
+    world.fork("open", [save(tmp_path, "pack", PUBLIC_PACK + used + confirm("publish wolves 2"))])
+
+
+@pytest.mark.slow
+def test_the_fork_command_does_not_publish_a_table(tmp_path):
+    World(save(tmp_path, "pack", PACK)).export(tmp_path / "pack.tar")
+    files = ["--source", tmp_path / "pack.tar", "--module", save(tmp_path, "pack", PUBLIC_PACK)]
+    result = CliRunner().invoke(app, ["fork", "--as", "open", "--data", str(tmp_path / "open"), *map(str, files)])
+    assert result.exit_code != 0
+    assert "private table wolves" in " ".join(result.output.split())
 
 
 def test_without_a_view_the_state_the_map_and_the_objects_are_public(open_template):

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
+import json
 import shlex
 import shutil
+import socket
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 
 from agentworld.modules import engine
@@ -18,25 +22,31 @@ from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.session import DevSession
 from agentworld_cli.formats import Output
 from agentworld_client import keys
+from agentworld_client.access.credentials import Endpoint
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.governance.client import Governor, commit_all, read_proposal, read_record
+from agentworld_client.governance.disclosure import SecretsDisclosed
 from agentworld_control.modules import deploy
 from agentworld_control.modules.build import BuiltModule, download_files
 from agentworld_control.modules.plan import Deployment
 from agentworld_control.modules.status import describe_deployment, module_status
 from agentworld_control.proposals import submit
+from agentworld_control.proposals.ledger import read_base
 from agentworld_control.proposals.status import Blocked
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import genesis_module
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules import apply
+from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
+from agentworld_node.api.guard import Guard
 from agentworld_supervisor.module_build import build_source
 from agentworld_supervisor.module_files import ModuleFile
+from agentworld_supervisor.share_proxy import LINK_ROLES, ShareProxy
 from tests.counter import CODE, MANIFEST
 from tests.unit.cli.test_cli import invoke
 from tests.unit.node.material import PARAMETERS, Material, agent, next_epoch, signer
@@ -425,3 +435,101 @@ async def test_build_warnings_reach_the_status_and_outlast_a_pause(world: World)
     status = module_status(state, generation=1, previous={}, now_ms=0)
     paused = module_status(Blocked(reason="Paused", message=""), generation=1, previous=status, now_ms=0)
     assert status["buildWarnings"] == paused["buildWarnings"] == ["a.py:1: b"]
+
+
+def described(edit: int, **description: Any) -> BuiltModule:
+    """Return the counter module with the table ``hands`` and these further keys in its description."""
+    text = json.dumps({"rows": ["hands"], **description}).encode()
+    return BuiltModule(*embed_description(counter(edit).code, counter(edit).manifest, text, file="counter"))
+
+
+@pytest.mark.parametrize("is_deactivated", [False, True])
+async def test_a_deployment_publishes_a_private_table_only_with_a_migration(world: World, is_deactivated: bool) -> None:
+    plane = ControlPlane(world)
+    await plane.reaches("Active", described(1, private_rows=["hands"]))
+    if is_deactivated:
+        await plane.reaches("Inactive", None)
+    before = await world.proposals()
+    state = await plane.reaches("DryRunFailed", described(2))
+    assert describe_deployment(state).startswith(
+        "the dry run failed: the new version of counter would make the private"
+    )
+    assert '@migration("publish hands")' in describe_deployment(state)
+    assert await world.proposals() == before
+    await plane.reaches("Active", described(3, migrations={"publish hands": {"in_new_worlds": None}}))
+
+
+async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(world: World) -> None:
+    plane = ControlPlane(world)
+    await plane.reaches("Active", described(1))
+    await plane.reaches("Active", described(2, private_rows=["hands"]))
+    governor, changes = await world.person(), {"rollback": [{"module_id": "counter", "reason": "a bug"}]}
+    with pytest.raises(SecretsDisclosed, match="private table hands"):
+        await governor.propose(changes)
+    await world.act("gov", "proposal.create", base=await read_base(world.client), changes=changes)
+    for step in (governor.shadow, governor.apply):
+        with pytest.raises(SecretsDisclosed, match="private table hands"):
+            await step(len(await world.proposals()))
+
+
+async def test_a_rollback_may_remove_a_view_because_it_restores_the_public_state(world: World) -> None:
+    plane = ControlPlane(world)
+    await plane.reaches("Active", described(1))
+    await plane.reaches("Active", described(2, view=True))
+    await world.enact({"rollback": [{"module_id": "counter", "reason": "a bug"}]})
+
+
+@contextlib.asynccontextmanager
+async def guest_of(world: World) -> AsyncIterator[tuple[ShareProxy, aiohttp.ClientSession]]:
+    """Share the world through links whose secrets are their names."""
+    proxy = ShareProxy({name: name for name in LINK_ROLES}, lambda: Endpoint(world.node.url))
+    listener = socket.create_server(("127.0.0.1", 0))
+    await proxy.open(listener, None)
+    try:
+        async with aiohttp.ClientSession(f"http://127.0.0.1:{listener.getsockname()[1]}") as session:
+            yield proxy, session
+    finally:
+        await proxy.close()
+
+
+async def readers(guest: aiohttp.ClientSession) -> set[str]:
+    """Return the names of the links that can read the whole world."""
+    names = set()
+    for name in LINK_ROLES:
+        async with guest.get(f"/invite/{name}/v1/events?from=1&to=1") as response:
+            if response.status == 200:
+                names.add(name)
+    return names
+
+
+async def test_the_links_to_play_and_to_watch_end_with_the_block_that_activates_secrets(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plane = ControlPlane(world)
+    await plane.reaches("Active", described(1))
+    async with guest_of(world) as (proxy, guest):
+        assert await readers(guest) == {"play", "look", "play_all", "look_all"}
+        # The periodic check of the guard would hide a gap before it.
+        monkeypatch.setattr(Guard, "_end_if_revoked", lambda *_: None)
+        streams = [await guest.get(f"/invite/{name}/v1/events") for name in ("play", "look")]
+        state = await plane.reaches("Active", described(2, private_rows=["hands"]))
+        for stream in streams:
+            with contextlib.suppress(aiohttp.ClientError):
+                async for line in stream.content:
+                    assert line != b"id: %d\n" % state.since_height
+            stream.close()
+        assert await readers(guest) == {"play_all", "look_all"}
+        await (await guest.ws_connect("/invite/play/v1/socket")).close()
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+            await guest.ws_connect("/invite/look/v1/socket")
+
+        proxy.has_had_secrets = True
+        await plane.reaches("Inactive", None)
+        assert await readers(guest) == {"play_all", "look_all"}
+
+
+async def test_an_open_socket_of_a_link_to_play_is_closed_when_the_rules_get_secrets(world: World) -> None:
+    await world.person()
+    async with guest_of(world) as (_, guest), guest.ws_connect("/invite/play/v1/socket") as connection:
+        await ControlPlane(world).reaches("Active", described(1, view=True))
+        assert (await connection.receive()).type is aiohttp.WSMsgType.CLOSE

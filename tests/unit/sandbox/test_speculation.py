@@ -40,7 +40,7 @@ def give(state, action):
     if players[action.actor]["gold"] < 0:
         refuse("too little gold")
     state["given"] += 1
-    emit("town.given", to=to, chance=chance(6))
+    emit("town.given", by=to, chance=chance(6))
 
 
 @on("town.meet")
@@ -104,7 +104,7 @@ def lend(state, action):
     if players[action.actor]["gold"] > 12:
         refuse("is rich")
     loans[action.actor] = {"owes": loans.get(action.actor, {"owes": 0})["owes"] + 2}
-    emit("bank.lent", to=action.actor)
+    emit("bank.lent", by=action.actor)
 
 
 @on("town.give")

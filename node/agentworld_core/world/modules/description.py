@@ -30,6 +30,7 @@ _DESCRIPTION_KEYS = {
     "private_rows": _NAMES,
     "view": {"type": "boolean"},
     "reads_objects": {"type": "boolean"},
+    "migrations": _MAP,
 }
 _PAYLOAD_KEYWORDS = {
     "type": {"enum": ["object"]},
@@ -50,6 +51,14 @@ def action_kinds(manifest: ModuleManifest) -> list[str]:
         if subscription.stage in ACTION_STAGES
         for kind in subscription.kinds
     ]
+
+
+def may_name_recipients(description: Mapping[str, Any]) -> bool:
+    """Return whether an event of a module may have the field ``to``, given the module's description."""
+    return bool(description.get("more_events")) or any(
+        "to" in schema.get("properties", ()) or schema.get("additionalProperties")
+        for schema in description["events"].values()
+    )
 
 
 def parse_payload_schema(value: Value, field: str) -> dict[str, Any]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 
 RESERVED_PREFIX = "_agentworld_"
+SCRIPT_SETTING = b"\nimport agentworld as _agentworld\n_agentworld.script."
+"""The start of a statement that the build appends to a script, in order to configure the rule API."""
 
 _EARLIER_NAMES = {
     **{name: f"_{name}" for name in ("Rest", "Star", "merge", "spread", "typed")},

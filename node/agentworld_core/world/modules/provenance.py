@@ -7,14 +7,16 @@ records. They only describe a module that governance has accepted, and prove not
 
 from __future__ import annotations
 
+import json
 import re
 from collections import deque
 from collections.abc import Iterator
 
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.generated_names import STAR_IMPORT_GUARD, comparable_source
+from agentworld_core.world.modules.description import may_name_recipients
+from agentworld_core.world.modules.generated_names import SCRIPT_SETTING, STAR_IMPORT_GUARD, comparable_source
 from agentworld_core.world.modules.manifest import FLOATS_EXPORT
-from agentworld_core.world.modules.sandbox import InvalidModule, sections_of
+from agentworld_core.world.modules.sandbox import DESCRIPTION, InvalidModule, custom_section, sections_of
 
 UNKNOWN_RELEASE = "unknown"
 """Stands for a release that is newer than this one, or for a development version."""
@@ -42,7 +44,6 @@ _IMPORT_STUBS = re.compile(rb"(?:\x03\x00\x00\x0b)*")
 _STRING = re.compile(rb"[^\0]+")
 _FILE_NAME = re.compile(rb"[^\n]{1,255}\.py")
 _BLOCK_BYTES, _BLOCK_HEADER_BYTES = 16, 8
-_PUBLIC_FIELDS = b"\nimport agentworld as _agentworld\n_agentworld.script.public_fields = "
 
 
 def release_of(code: bytes) -> str:
@@ -57,7 +58,21 @@ def release_of(code: bytes) -> str:
 def is_built_differently(code: bytes) -> bool:
     """Return whether a module was built from Python, and this release would build other code from its source."""
     release = release_of(code)
-    return bool(release) and (release != CURRENT_RELEASE or STAR_IMPORT_GUARD.search(code) is not None)
+    if not release:
+        return False
+    return release != CURRENT_RELEASE or STAR_IMPORT_GUARD.search(code) is not None or has_unchecked_recipients(code)
+
+
+def has_unchecked_recipients(code: bytes) -> bool:
+    """Return whether a Python module may emit the field ``to``, and accepts any value for it.
+
+    Releases up to 0.6.0 have built such modules. Every module that checks the field describes its private tables.
+    """
+    try:
+        description = json.loads(custom_section(code, DESCRIPTION))
+        return "private_rows" not in description and may_name_recipients(description)
+    except (InvalidModule, ValueError, KeyError):  # the earliest builds do not describe their events
+        return True
 
 
 def interpreter_fingerprint(code: bytes) -> str:
@@ -110,7 +125,7 @@ def _read_files(code: bytes) -> dict[bytes, bytes]:
         if files and name != path:
             break
         # Release 0.3.0 has started to append a statement to some scripts.
-        files[name] = comparable_source(text.partition(_PUBLIC_FIELDS)[0])
+        files[name] = comparable_source(text.partition(SCRIPT_SETTING)[0])
     return files
 
 
