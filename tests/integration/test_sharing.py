@@ -110,7 +110,8 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
         said = await run_cli("up", "--share", "--data", str(local.data))
         links = (await local.control().world()).shared
         play, look, door = links["play"], links["look"], str(URL(links["play"]).origin())
-        assert all(text in said.stdout for text in (*links.values(), "█"))
+        assert {name for name, link in links.items() if link not in said.stdout} == {"look_all", "play_all"}
+        assert "█" in said.stdout
         monkeypatch.setenv("AGENTWORLD_GATEWAY", state.gateway)
         assert look in (await run_cli("status")).stdout
         assert {file.stat().st_mode & 0o777 for file in local.data.glob("share.*")} == {0o600}

@@ -98,14 +98,12 @@ def counting_checks():
         yield results
 
 
-async def test_a_model_cannot_read_the_private_row_of_another_agent(create_world):
+async def test_a_model_cannot_read_a_private_table(create_world):
     world = create_world()
-    world.agent("ada").act("commons.ask", tons=37)
+    world.agent("ada").act("commons.ask", tons=987654)
     async with playing(world) as call:
-        assert await call("read", table="commons.asks") == '"ada": 37'
-        world.agent("eve").act("commons.ask", tons=59)
-        assert await call("read", table="commons.asks") == '"ada": 37'
-        assert await call("read", table="commons.asks", begins="eve") == "No matching rows."
+        assert (await call("read", table="commons.asks")).startswith("!Refused")
+        assert "987654" not in await call("look")
 
 
 async def test_no_tool_and_no_transcript_reveals_a_secret_or_a_hash(create_world, tmp_path):
