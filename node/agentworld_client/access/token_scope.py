@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
+
+from agentworld_client.access.links import split_link
 
 GATEWAY_VARIABLE = "AGENTWORLD_GATEWAY"
 
@@ -46,16 +48,15 @@ def is_gateway(url: str, addresses: str) -> bool:
 
     The path counts, because a proxy can serve several worlds under one host name.
     """
-    from agentworld_client.errors import checked_addresses, is_address  # slow to import
-
-    for address in filter(is_address, addresses.split(",")):
-        (given,) = checked_addresses(address)
-        if _locate(given) == _locate(url) and urlsplit(url).scheme in (urlsplit(given).scheme, "https"):
-            return True
+    for link in addresses.split(","):
+        address = split_link(link.strip())[0]
+        with suppress(ValueError):  # a malformed address matches nothing, and a client that uses it reports it
+            given, target = urlsplit(address if "//" in address else f"http://{address}"), urlsplit(url)
+            if _locate(given) == _locate(target) and target.scheme in (given.scheme, "https"):
+                return True
     return False
 
 
-def _locate(url: str) -> tuple[str | None, int, str]:
-    parts = urlsplit(url)
+def _locate(parts: SplitResult) -> tuple[str | None, int, str]:
     port = parts.port or (443 if parts.scheme == "https" else 80)
     return "localhost" if parts.hostname in _LOCALHOST else parts.hostname, port, parts.path.rstrip("/")
