@@ -1,5 +1,5 @@
 # The town of ../gitops with TLS, tokens and a closed peer network: kubectl apply -k examples/gitops-tls
-# Create the Secret town-tls first. See docs/operations/gitops.md.
+# See docs/operations/gitops.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -4,10 +4,7 @@ metadata:
   name: town
 spec:
   gateway:
-    tls:
-      # An existing Secret with tls.crt, tls.key and ca.crt, for the host name town-gateway.
-      # With cert-manager, create a Certificate with secretName: town-tls and dnsNames: [town-gateway], from a CA issuer.
-      secretRef: {name: town-tls}
+    tls: {}  # the operator generates a CA and a certificate, and renews both
     access:
       anonymous: None
       tokens:

@@ -1,6 +1,6 @@
 # A World for production, with TLS, tokens, a closed peer network and an Ingress. It also has custom resource limits,
 # timings and scheduling, three governance keys, and one manually created Validator.
-# Create its certificate first, unless cert-manager does: kubectl create secret tls borealis-tls --cert=tls.crt --key=tls.key
+# The Ingress needs a certificate in the Secret borealis-public-tls, for example from cert-manager.
 apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata:
@@ -52,8 +52,7 @@ spec:
       type: ClusterIP
       port: 443
     # The certificate for borealis-gateway, which agents in the cluster verify. The Ingress has its own.
-    tls:
-      secretRef: {name: borealis-tls}
+    tls: {}  # generated; for your own certificate, set secretRef: {name: borealis-tls}
     # The operator generates the Secrets borealis-token-agents and borealis-token-auditors.
     access:
       anonymous: None

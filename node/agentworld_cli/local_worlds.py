@@ -359,7 +359,7 @@ def _client_scheme(world_dir: Path) -> str:
     """Return the URL scheme of a world's client port, according to its stored manifests."""
     try:
         manifests = json.loads((world_dir / MANIFESTS_FILE).read_text())
-        has_tls = any(item["spec"]["gateway"]["tls"] for item in manifests if item["kind"] == "World")
+        has_tls = any(item["spec"]["gateway"]["tls"] is not None for item in manifests if item["kind"] == "World")
     except (OSError, ValueError, LookupError, TypeError):
         return "http"
     return "https" if has_tls else "http"

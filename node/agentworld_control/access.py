@@ -2,20 +2,29 @@
 
 The plan fails closed. A token whose Secret is missing or malformed is left out and reported, and the other edits still
 apply, so that a mistake in one entry never delays the revocation of another. An unusable certificate is reported, and
-the last usable one stays in the policy. ``access_tokens`` has the life cycle of generated tokens, and ``access_status``
-turns a plan into conditions and ``status.access``.
+the last usable one stays in the policy. ``access_tokens`` and ``access_certificate`` have the life cycles of generated
+tokens and certificates, and ``access_status`` turns a plan into conditions and ``status.access``.
 
-The caller deletes and writes the token Secrets first, and then writes the policy. The other order could publish a token
-whose value is stored nowhere.
+The caller writes the generated CA first, then its bundle and the token Secrets, and then the policy. Another order
+could publish a token whose value is stored nowhere, or a certificate that no client trusts.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 
 from agentworld_control import conditions as reasons
+from agentworld_control.access_certificate import (
+    CertificateInputs,
+    is_generated,
+    merge_bundles,
+    plan_generated_certificate,
+)
 from agentworld_control.access_tokens import (
+    CA_KEY,
+    GATEWAY_KEY,
     TOKEN_KEY,
     UNPUBLISHED_KEY,
     SecretData,
@@ -30,9 +39,10 @@ from agentworld_control.tickets import ticket_secret_name
 from agentworld_core.access import AccessPolicy, ClientRules, PlayerRules, Role, ServerCertificate, TokenGrant
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.access_spec import TlsSpec, TokenSpec
+from agentworld_core.manifests.access_spec import TokenSpec
 from agentworld_core.manifests.world_spec import WorldSpec
 from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations
+from agentworld_util.ca_bundle import parse_ca_bundle
 from agentworld_util.certificates import check_chain_is_complete, describe_certificate, parse_certificate
 from agentworld_util.clock import timestamp
 from agentworld_util.secret_files import parse_token
@@ -71,12 +81,38 @@ class AccessInputs:
     revocations: TokenRevocations = NO_REVOCATIONS
     open_requests: tuple[str, ...] = ()
     """The entries of the ticket Secret that request a revocation which is not in ``revocations``."""
+    certificate: CertificateInputs = dataclasses.field(default_factory=CertificateInputs)
+    gateway_url: str = ""
+    """The address for the Secrets of generated tokens. Without it, they get neither an address nor a CA."""
+
+    @property
+    def is_loaded_everywhere(self) -> bool:
+        """Whether every running node has reported that it enforces the last policy."""
+        if self.previous is None or self.revisions is None:
+            return False
+        return all(revision == self.previous.revision for revision in self.revisions.values())
+
+
+@dataclass(frozen=True, kw_only=True)
+class TlsPlan:
+    """The certificate to serve, and the CAs with which clients verify it."""
+
+    certificate: ServerCertificate | None = None
+    reason: str = ""
+    """The condition reason for the ``problem`` of the certificate, or an empty string."""
+    due_ms: int | None = None
+    bundle: bytes = b""
+    authority: SecretData = dataclasses.field(default_factory=dict, repr=False)
+    """The complete entries of the generated CA. If there are none, the stored CA and its bundle are to be deleted."""
+    renews_itself: bool = False
+    """Whether the certificate is generated, and nothing keeps it from being renewed in time."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class AccessPlan:
     """The policy for the nodes, and the changes to the generated token Secrets."""
 
+    world_name: str
     policy: AccessPolicy
     tokens: tuple[TokenPlan, ...]
     writes: Mapping[str, SecretData] = dataclasses.field(repr=False)
@@ -85,8 +121,7 @@ class AccessPlan:
     """The names of the tokens whose generated Secrets are no longer needed."""
     problems: tuple[str, ...]
     """The problems of tokens, each with its remedy. The problem of the certificate is in ``policy.tls``."""
-    certificate_reason: str
-    """The condition reason for ``policy.tls.problem``, or an empty string."""
+    tls: TlsPlan
     due_ms: int | None
     """The Unix time in milliseconds at which the plan or its conditions may change without an edit."""
     is_enforced: bool = False
@@ -97,18 +132,21 @@ def referenced_secrets(spec: WorldSpec) -> list[str]:
     """Return the names of the user's Secrets that hold the certificate and tokens."""
     tls, access = spec.gateway.tls, spec.gateway.access
     names = {token.secret_ref.name for token in (access.tokens if access else ()) if token.secret_ref}
-    return sorted({*names, tls.secret_ref.name} if tls else names)
+    return sorted({*names, tls.secret_ref.name} if tls and tls.secret_ref else names)
 
 
 def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]) -> AccessPlan:
     """Plan the policy and the token Secrets. A World that is no longer protected gets a policy that admits everyone."""
     spec, access = inputs.spec, inputs.spec.gateway.access
     token_specs = access.tokens if access else ()
-    tokens = tuple(_plan_token(token, inputs, now_ms=now_ms, random_bytes=random_bytes) for token in token_specs)
+    tls = _plan_tls(inputs, now_ms=now_ms, random_bytes=random_bytes)
+    entries = {GATEWAY_KEY: inputs.gateway_url.encode(), CA_KEY: tls.bundle}
+    connection = {key: value for key, value in entries.items() if value and inputs.gateway_url}
+    tokens = tuple(
+        _plan_token(token, inputs, connection=connection, now_ms=now_ms, random_bytes=random_bytes)
+        for token in token_specs
+    )
     grants, duplicates = _remove_duplicates([grant for token in tokens for grant in token.grants])
-    certificate, certificate_reason, certificate_due_ms = None, "", None
-    if spec.gateway.tls is not None:
-        certificate, certificate_reason, certificate_due_ms = _plan_certificate(spec.gateway.tls, inputs, now_ms=now_ms)
     was_closed = inputs.previous is not None and inputs.previous.peers == "Members"
     is_closed = spec.network.peers == "Members" and (inputs.may_close_peers or was_closed)
     policy = AccessPolicy(
@@ -116,13 +154,14 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
         clients=ClientRules(anonymous=access.anonymous, tokens=grants) if access else None,
         players=_plan_players(inputs),
         revocations=None if inputs.revocations == NO_REVOCATIONS else inputs.revocations,
-        tls=certificate,
+        tls=tls.certificate,
         peers="Members" if is_closed else "Anyone",
         allowed_peers=spec.network.allowed_peers if is_closed else (),
     )
     # A user may keep a generated value by referring to its Secret, which must then survive.
     needed = {token.secret_name for token in tokens}
     return AccessPlan(
+        world_name=inputs.world_name,
         policy=policy,
         tokens=tokens,
         writes={token.spec.name: token.write for token in tokens if token.write is not None},
@@ -130,8 +169,8 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
             name for name in sorted(inputs.generated) if token_secret_name(inputs.world_name, name) not in needed
         ),
         problems=(*(problem for token in tokens for problem in token.problems), *duplicates, *_ticket_problems(inputs)),
-        certificate_reason=certificate_reason,
-        due_ms=min(filter(None, [certificate_due_ms, *(grant.expires_at for grant in grants)]), default=None),
+        tls=tls,
+        due_ms=min(filter(None, [tls.due_ms, *(grant.expires_at for grant in grants)]), default=None),
         is_enforced=inputs.revisions is not None and set(inputs.revisions.values()) <= {policy.revision},
     )
 
@@ -169,7 +208,7 @@ def _ticket_problems(inputs: AccessInputs) -> list[str]:
 
 
 def _plan_token(
-    token: TokenSpec, inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]
+    token: TokenSpec, inputs: AccessInputs, *, connection: SecretData, now_ms: int, random_bytes: Callable[[int], bytes]
 ) -> TokenPlan:
     if token.secret_ref is not None:
         return read_referenced_token(token, token.secret_ref, inputs.referenced.get(token.secret_ref.name))
@@ -189,14 +228,16 @@ def _plan_token(
             stored = {}
         plan = read_generated_token(token, secret_name, stored, now_ms=now_ms)
         return dataclasses.replace(plan, problems=(f"token {token.name}: {inputs.unwritable[token.name]}",))
-    is_published_everywhere = (
-        previous is not None
-        and inputs.revisions is not None
-        and all(revision == previous.revision for revision in inputs.revisions.values())
-    )
-    accepted = {grant.digest for grant in published} if is_published_everywhere else set()
+    accepted = {grant.digest for grant in published} if inputs.is_loaded_everywhere else set()
     return plan_generated_token(
-        token, secret_name, stored, accepted=accepted, is_unlisted=is_unlisted, now_ms=now_ms, random_bytes=random_bytes
+        token,
+        secret_name,
+        stored,
+        accepted=accepted,
+        is_unlisted=is_unlisted,
+        connection=connection,
+        now_ms=now_ms,
+        random_bytes=random_bytes,
     )
 
 
@@ -233,9 +274,74 @@ def _describe_duplicate(kept: TokenGrant, other_name: str) -> str:
     )
 
 
-def _plan_certificate(tls: TlsSpec, inputs: AccessInputs, *, now_ms: int) -> tuple[ServerCertificate, str, int]:
+def _plan_tls(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]) -> TlsPlan:
+    tls, served = inputs.spec.gateway.tls, inputs.previous.tls if inputs.previous else None
+    if tls is None:
+        return TlsPlan()
+    if tls.secret_ref is None:
+        return _plan_generated_tls(inputs, served, now_ms=now_ms, random_bytes=random_bytes)
+    certificate, reason, due_ms = _plan_certificate(tls.secret_ref.name, inputs, now_ms=now_ms)
+    bundles = []
+    # Most public CAs leave no ca.crt in the Secret. An entry with anything but certificates is never passed on.
+    with contextlib.suppress(InvalidField):
+        bundles.append(parse_ca_bundle(inputs.referenced.get(tls.secret_ref.name, {}).get(CA_KEY, b"")).encode())
+    if reason or certificate != served or not inputs.is_loaded_everywhere:
+        bundles += _token_bundles(inputs)  # a node may still serve the former certificate
+    # A mistake in a new secretRef leaves the generated certificate in use, and undoing it must find the same CA.
+    keeps_authority = bool(reason) and is_generated(certificate)
+    return TlsPlan(
+        certificate=certificate,
+        reason=reason,
+        due_ms=due_ms,
+        bundle=merge_bundles([*bundles, inputs.certificate.bundle] if keeps_authority else bundles),
+        authority=inputs.certificate.authority if keeps_authority else {},
+    )
+
+
+def _token_bundles(inputs: AccessInputs) -> list[bytes]:
+    """Return the bundle in the Secret of each generated token that the World lists."""
+    tokens = inputs.spec.gateway.access.tokens if inputs.spec.gateway.access else ()
+    return [inputs.generated.get(token.name, {}).get(CA_KEY, b"") for token in tokens if token.secret_ref is None]
+
+
+def _plan_generated_tls(
+    inputs: AccessInputs, served: ServerCertificate | None, *, now_ms: int, random_bytes: Callable[[int], bytes]
+) -> TlsPlan:
+    stored = inputs.certificate
+    generated = plan_generated_certificate(
+        stored,
+        served,
+        world_name=inputs.world_name,
+        hosts=inputs.spec.gateway.hosts,
+        token_bundles=_token_bundles(inputs),
+        is_served_everywhere=inputs.is_loaded_everywhere,
+        now_ms=now_ms,
+        random_bytes=random_bytes,
+    )
+    facts = describe_certificate(generated.certificate.chain) if generated.certificate.chain else None
+    reason, problem = "", stored.authority_problem or stored.bundle_problem
+    if problem:
+        reason = reasons.CERTIFICATE_UNUSABLE
+    elif facts is None and stored.is_read_only:
+        reason, problem = reasons.ACCESS_PENDING, "no certificate is generated while the World is paused or blocked"
+    elif facts is None or now_ms < facts.not_before_ms:
+        reason, problem = reasons.CERTIFICATE_NOT_YET_VALID, "the generated CA is from the future. Check the clocks"
+    elif now_ms >= facts.not_after_ms:
+        reason = reasons.CERTIFICATE_EXPIRED
+        problem = "the generated certificate has expired, and is not renewed while the World is paused or blocked"
+    return TlsPlan(
+        certificate=dataclasses.replace(generated.certificate, problem=problem and f"spec.gateway.tls: {problem}"),
+        reason=reason,
+        due_ms=min(filter(None, [generated.switch_ms, now_ms + CERTIFICATE_RECHECK_MS])),
+        bundle=generated.bundle,
+        authority=generated.authority,
+        renews_itself=not (stored.is_read_only or inputs.unwritable),
+    )
+
+
+def _plan_certificate(name: str, inputs: AccessInputs, *, now_ms: int) -> tuple[ServerCertificate, str, int]:
     """Return the certificate to serve, the reason if the configured one is unusable, and the time of the next check."""
-    name, due_ms = tls.secret_ref.name, now_ms + CERTIFICATE_RECHECK_MS
+    due_ms = now_ms + CERTIFICATE_RECHECK_MS
     last = inputs.previous.tls if inputs.previous and inputs.previous.tls else ServerCertificate()
 
     def keep_last(reason: str, problem: str, next_check_ms: int = due_ms) -> tuple[ServerCertificate, str, int]:

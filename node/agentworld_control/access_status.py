@@ -7,7 +7,8 @@ from typing import Any
 
 from agentworld_client.nodes.status import ISSUER_PENDING
 from agentworld_control import conditions as reasons
-from agentworld_control.access import AccessPlan, Revisions
+from agentworld_control.access import AccessPlan, Revisions, TlsPlan
+from agentworld_control.access_certificate import bundle_config_name
 from agentworld_control.access_tokens import TOKEN_KEY, TokenPlan
 from agentworld_control.conditions import Condition, false, true, unknown
 from agentworld_control.tickets import ticket_secret_name
@@ -47,7 +48,7 @@ def access_conditions(
     applied = _check_applied(spec, plan, revisions, issuer_problems or {})
     if plan.policy.tls is None:
         return [applied]
-    return [applied, _check_certificate(plan.policy.tls, plan.certificate_reason, now_ms=now_ms)]
+    return [applied, _check_certificate(plan.policy.tls, plan.tls, now_ms=now_ms)]
 
 
 def access_status(spec: WorldSpec, plan: AccessPlan) -> dict[str, Any]:
@@ -66,8 +67,10 @@ def access_status(spec: WorldSpec, plan: AccessPlan) -> dict[str, Any]:
             status["players"]["revocationSerial"] = policy.revocations.serial
     if plan.tokens:
         status["tokens"] = [_describe_token(token) for token in plan.tokens]
-    if spec.gateway.tls is not None:
+    if spec.gateway.tls is not None and spec.gateway.tls.secret_ref is not None:
         status["certificate"] = {"secretName": spec.gateway.tls.secret_ref.name}
+    elif spec.gateway.tls is not None:
+        status["certificate"] = {"caConfigMapName": bundle_config_name(plan.world_name)}
     if policy.tls is not None and policy.tls.chain:
         facts = describe_certificate(policy.tls.chain)
         status["certificate"] |= {"notAfter": timestamp(facts.not_after_ms), "fingerprint": facts.fingerprint}
@@ -128,16 +131,19 @@ def _check_applied(
     return true(kind)
 
 
-def _check_certificate(certificate: ServerCertificate, reason: str, *, now_ms: int) -> Condition:
-    kind = reasons.CERTIFICATE_VALID
+def _check_certificate(certificate: ServerCertificate, plan: TlsPlan, *, now_ms: int) -> Condition:
+    kind, reason = reasons.CERTIFICATE_VALID, plan.reason
     if not certificate.chain:
         return false(kind, reason, f"{certificate.problem}. Until then, no client can connect with TLS")
     facts = describe_certificate(certificate.chain)
     expiry = timestamp(facts.not_after_ms)
     if certificate.problem:
         return false(kind, reason, f"{certificate.problem}. The last usable certificate is served (valid to {expiry})")
-    if facts.problem(now_ms) is not None:
-        message = f"{facts.ends_first} expires at {expiry}. Renew it in the Secret of spec.gateway.tls"
+    if facts.problem(now_ms) is not None and not plan.renews_itself:
+        remedy = "Renew it in the Secret of spec.gateway.tls"
+        if plan.authority:
+            remedy = "Its renewal is held up; see the condition AccessApplied"
+        message = f"{facts.ends_first} expires at {expiry}. {remedy}"
         return false(kind, reasons.CERTIFICATE_EXPIRING_SOON, message)
     note = "" if facts.works_in_browsers else ", but browsers do not accept its key. For them, use RSA or ECDSA P-256"
     return true(kind, message=f"the certificate is valid until {expiry}{note}")

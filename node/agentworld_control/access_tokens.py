@@ -32,6 +32,9 @@ ROTATED_AT_KEY = "rotatedAt"
 """The entry of a generated Secret that holds the start of the overlap."""
 UNPUBLISHED_KEY = "unpublished"
 """The entry that marks a new Secret until the policy lists its token. It tells it from that of a removed token."""
+GATEWAY_KEY = "gateway"
+CA_KEY = "ca.crt"
+"""The entries of a generated Secret with the gateway's address and CAs, so that a client needs no other Secret."""
 
 _FORMAT = "16 to 1024 visible ASCII characters without spaces, such as the output of `openssl rand -hex 32`"
 
@@ -112,12 +115,14 @@ def plan_generated_token(
     *,
     accepted: Collection[str],
     is_unlisted: bool,
+    connection: SecretData,
     now_ms: int,
     random_bytes: Callable[[int], bytes],
 ) -> TokenPlan:
     """Take the next step in the life of a generated token.
 
     ``accepted`` has the digests that all nodes accept. ``is_unlisted`` means that a policy exists and lacks the token.
+    ``connection`` has the entries ``GATEWAY_KEY`` and ``CA_KEY``, if they apply.
     """
     data, generation = dict(stored), str(token.generation).encode()
     is_rotating = token.generation > _read_generation(token, stored)
@@ -132,7 +137,9 @@ def plan_generated_token(
         data[NEXT_KEY] = _create_value(random_bytes)
     elif token_digest(staged) in accepted:
         data = {TOKEN_KEY: stored[NEXT_KEY], PREVIOUS_KEY: stored[TOKEN_KEY], GENERATION_KEY: generation}
-    data.pop(UNPUBLISHED_KEY, None)
+    for key in (UNPUBLISHED_KEY, GATEWAY_KEY, CA_KEY):
+        data.pop(key, None)
+    data |= connection
     if is_unlisted:
         data[UNPUBLISHED_KEY] = b"true"
     if PREVIOUS_KEY in data:

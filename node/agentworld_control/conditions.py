@@ -606,9 +606,9 @@ TOKEN_UNUSABLE = "TokenUnusable"  # noqa: S105 - a reason, not a secret
 #: Event: Warning.
 ISSUER_UNAVAILABLE = "IssuerUnavailable"
 
-#: The Secret of `spec.gateway.tls` is missing, or does not hold a certificate and its private key. The last usable
-#: certificate is served. Without one, gateways and observers accept no clients.
-#: Action: Create or correct the Secret.
+#: The Secret of `spec.gateway.tls` is missing or does not hold a certificate and its private key, or a generated CA
+#: cannot be stored. The last usable certificate is served. Without one, gateways and observers accept no clients.
+#: Action: Create or correct the Secret, or remove the obstacle that the message names.
 #: Event: Warning.
 CERTIFICATE_UNUSABLE = "CertificateUnusable"
 
@@ -632,7 +632,7 @@ CERTIFICATE_EXPIRING_SOON = "ExpiringSoon"
 #: Event: Warning.
 NO_ACCESS_CONTROL = "NoAccessControl"
 
-#: Clients outside the cluster use plain HTTP, so others on the network can read their tokens.
+#: An Ingress or an HTTPRoute exposes gateways that use plain HTTP, so others on the network may read the tokens.
 #: Action: Set `spec.gateway.tls`.
 #: Event: Warning.
 NO_TLS = "NoTls"

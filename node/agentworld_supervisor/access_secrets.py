@@ -28,7 +28,8 @@ log = logging.getLogger(__name__)
 def access_entries(spec: WorldSpec) -> list[SecretEntry]:
     """Return the entries of the user's Secrets from which a World's certificate and tokens are read."""
     tls, access = spec.gateway.tls, spec.gateway.access
-    entries = [SecretEntry(name=tls.secret_ref.name, key=key) for key in ("tls.crt", "tls.key")] if tls else []
+    secret = tls.secret_ref if tls else None
+    entries = [SecretEntry(name=secret.name, key=key) for key in ("tls.crt", "tls.key")] if secret else []
     for token in access.tokens if access else ():
         if token.secret_ref is not None:
             entries += [token.secret_ref, previous_entry(token.secret_ref)]

@@ -1,4 +1,4 @@
-"""Keep the access policy and the generated tokens in a world directory up to date with the World.
+"""Keep the access policy, the generated tokens and the generated CA in a world directory up to date with the World.
 
 The decisions are in ``agentworld_control.access``, which the operator uses too. The entries of all generated tokens are
 in one file, so that a step of a rotation is atomic. ``tokens/<name>`` is a copy of the current value for the user.
@@ -15,6 +15,7 @@ from typing import Any
 
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
+from agentworld_control.access_certificate import CertificateInputs
 from agentworld_control.access_status import access_status
 from agentworld_control.access_tokens import TOKEN_KEY, SecretData, token_secret_name
 from agentworld_control.tickets import TicketKey
@@ -35,6 +36,8 @@ log = logging.getLogger(__name__)
 
 TICKET_KEY_FILE = f"{ACCESS_DIR}/ticket-key"
 REVOCATIONS_FILE = f"{ACCESS_DIR}/revocations.json"
+AUTHORITY_FILE = f"{ACCESS_DIR}/ca-key.json"
+CA_FILE = f"{ACCESS_DIR}/ca.crt"
 
 
 def read_ticket_key(folder: Path) -> TicketKey | None:
@@ -60,6 +63,8 @@ class AccessStore:
         self._world_dir = world_dir
         self._generated_file = world_dir.folder / ACCESS_DIR / "tokens.json"
         self._tokens_folder = world_dir.folder / "tokens"
+        self._authority_file = world_dir.folder / AUTHORITY_FILE
+        self._ca_file = world_dir.folder / CA_FILE
         self._internal_key = ""
         self._last: tuple[AccessInputs, AccessPlan] | None = None
 
@@ -96,18 +101,27 @@ class AccessStore:
             may_close_peers=may_close_peers,
             ticket_key=self._update_ticket_key(world),
             ca_bundle=self._read_ca_bundle(world),
+            certificate=CertificateInputs(
+                authority=self._read_authority(), bundle=self._world_dir.read(self._ca_file, bytes) or b""
+            ),
         )
         plan = self._plan(inputs, now_ms=now_ms)
         for name in plan.deletes:
             (self._tokens_folder / name).unlink(missing_ok=True)
         generated = {name: data for name, data in {**generated, **plan.writes}.items() if name not in plan.deletes}
         self._world_dir.write(self._generated_file, _encode_generated(generated))
+        if plan.tls.authority:
+            self._world_dir.write(self._authority_file, _encode_generated({"ca": plan.tls.authority}))
+            self._world_dir.write(self._ca_file, plan.tls.bundle)
         self._world_dir.write(self._world_dir.access_file, plan.policy.to_json().encode())
+        if not plan.tls.authority:
+            self._authority_file.unlink(missing_ok=True)
+            self._ca_file.unlink(missing_ok=True)
         self._save_token_files(generated)
         return plan
 
     def delete(self) -> None:
-        """Delete the policy, the internal key and the generated tokens. No node may be running with protection."""
+        """Delete the policy and all generated keys and tokens. No node may be running with protection."""
         self._internal_key, self._last = "", None
         if not self._generated_file.exists():
             return  # the world was never protected, so a directory with one of these names is the user's
@@ -115,11 +129,16 @@ class AccessStore:
             delete_own(folder, layout.ACCESS_FILES, prefix=f"{folder.name}/")
 
     def describe(self, world: World, plan: AccessPlan) -> dict[str, Any]:
-        """Return a World's ``status.access``, in which each token also has the path of the ``file`` that holds it."""
+        """Return a World's ``status.access``, with the path of each token's ``file`` and of a generated ``caFile``."""
         status = access_status(world.spec, plan)
         for row, token in zip(status.get("tokens", ()), plan.tokens, strict=True):
             row["file"] = str(self._token_file(token.spec.name, token.spec.secret_ref))
+        if status.get("certificate", {}).pop("caConfigMapName", None):
+            status["certificate"]["caFile"] = str(self._ca_file)
         return status
+
+    def _read_authority(self) -> SecretData:
+        return (self._world_dir.read(self._authority_file, _parse_generated) or {}).get("ca", {})
 
     def _token_file(self, name: str, reference: SecretEntry | None) -> Path:
         return self._tokens_folder / name if reference is None else self._world_dir.secrets_folder / reference.file_name

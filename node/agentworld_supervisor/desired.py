@@ -380,6 +380,7 @@ _KUBERNETES_ONLY_FIELDS: Mapping[type[Resource], tuple[str, ...]] = {
         "spec.gateway.service.loadBalancerSourceRanges",
         "spec.gateway.service.externalTrafficPolicy",
         "spec.gateway.service.nodePort",
+        "spec.gateway.service.loadBalancerEndsTls",
         "spec.gateway.networkPolicyPeers",
         "spec.gateway.ingress",
         "spec.gateway.httpRoute",

@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import secrets
 import ssl
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from agentworld_core.errors import NotAvailable
+from agentworld_util.certificate_issuing import issue_server_certificate
 from agentworld_util.files import write_atomically
 
-_VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 days.
+_VALIDITY_MS = 800 * 86_400_000  # Apple's systems accept at most 825 days.
 
 
 def server_context(folder: Path, host: str, now: datetime.datetime) -> tuple[ssl.SSLContext, bytes]:
@@ -73,15 +74,9 @@ def _read(file: Path) -> x509.Certificate | None:
 
 
 def _create(file: Path, host: str, now: datetime.datetime) -> x509.Certificate:
-    key = ec.generate_private_key(ec.SECP256R1())  # Browsers do not accept Ed25519 certificates.
-    name = x509.Name.from_rfc4514_string("CN=agent-world")
-    validity = now - datetime.timedelta(days=1), now + _VALIDITY
-    certificate = (
-        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *validity)
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(host))]), critical=False)
-        .add_extension(x509.ExtendedKeyUsage([x509.oid.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .sign(key, hashes.SHA256())
+    now_ms = int(now.timestamp()) * 1000
+    pair = issue_server_certificate(
+        [host], None, now_ms=now_ms, not_after_ms=now_ms + _VALIDITY_MS, random_bytes=secrets.token_bytes
     )
-    private_key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    write_atomically(file, certificate.public_bytes(Encoding.PEM) + private_key, mode=0o600)
-    return certificate
+    write_atomically(file, pair.pem, mode=0o600)
+    return pair.certificate

@@ -484,6 +484,8 @@ EXPOSURE = [
          Rule("has(self.ipBlock)")),
     Case("peers without a policy", peers(network={"networkPolicy": False}),
          Rule("self.spec.gateway.networkPolicyPeers")),
+    Case("a generated certificate", world("gateway.tls", {})),
+    Case("a load balancer that ends TLS", balancer(loadBalancerEndsTls=True)),
     Case("an Ingress", world("gateway.ingress", {"host": "*.example.com", "className": "nginx", "tls": {}})),
     Case("an Ingress without a host", world("gateway.ingress", {"className": "nginx"}), "spec.gateway.ingress.host"),
     Case("a URL for a host", world("gateway.ingress.host", "https://a.example"),

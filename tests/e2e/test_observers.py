@@ -44,7 +44,8 @@ def shows_head(world: RunningWorld, url: str) -> bool:
 @pytest.mark.long
 def test_outside_observer_sees_the_head_and_a_validator_recovers_from_volume_loss(aurora: RunningWorld) -> None:
     namespace, url = aurora.namespace, aurora.gateway_url()
-    namespace.patch("aw", "aurora", {"observers": {"replicas": 1, "service": {"type": "NodePort"}}})
+    service = {"type": "NodePort", "loadBalancerEndsTls": True}  # this test's clients use plain HTTP
+    namespace.patch("aw", "aurora", {"observers": {"replicas": 1, "service": service}})
     aurora.wait("observers have an address", lambda: "address" in aurora.status.get("observers", {}))
     asyncio.run(act(url, 20))
     aurora.wait("the head is seen from outside", lambda: shows_head(aurora, url))

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
+from tests.authority import Authority
 from tests.e2e.kube import (
     IMAGES,
     REGISTRY,
@@ -65,13 +68,36 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
         old.tool("down", "--purge")
 
 
+class ReleasedTown(BackedUpTown):
+    """The town with the TLS overlay of a release, which needs a certificate in the Secret town-tls."""
+
+    def use_overlay_of(self, release: Path) -> None:
+        shutil.copytree(release / "examples/gitops-tls", self.repository / "gitops-tls", dirs_exist_ok=True)
+
+    def deploy_certificate(self) -> str:
+        authority = Authority()
+
+        def store_certificate(*hosts: str) -> None:
+            certificate = authority.issue(hosts)
+            entries = {"tls.crt": certificate.chain, "tls.key": certificate.private_key, "ca.crt": authority.pem}
+            self.namespace.write_secret("town-tls", entries)
+
+        store_certificate("town-gateway")
+        self.sync()
+        # The tests connect to the Service's address, which is known only now.
+        self.wait("the gateway has a Service", lambda: bool(self.url))
+        store_certificate("town-gateway", str(urlsplit(self.url).hostname))
+        return authority.pem
+
+
 @pytest.fixture
-def protected_town(old_cluster: Cluster, commit: str, tmp_path: Path) -> Iterator[BackedUpTown]:
+def protected_town(old_cluster: Cluster, release: Path, commit: str, tmp_path: Path) -> Iterator[BackedUpTown]:
     """A town of the release with four validators, TLS, tokens, players and a backup. Its agents keep the old image."""
     namespace, host = Namespace(old_cluster, "upgrade"), old_cluster.host_address()
     namespace.create()
     with serving(tmp_path / "store", PORT, host=host):
-        town = BackedUpTown(namespace, tmp_path / "repository", endpoint=f"http://{host}:{PORT}")
+        town = ReleasedTown(namespace, tmp_path / "repository", endpoint=f"http://{host}:{PORT}")
+        town.use_overlay_of(release)
         town.commit(WORLD, "replicas: 1", "replicas: 4")
         town.commit("gitops/kustomization.yaml", f"newTag: {VERSION}", f"newTag: {commit}")
         town.commit("gitops-tls/world.yaml", "      tokens:", "      players: {}\n      tokens:")

@@ -20,7 +20,6 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
-from tests.authority import Authority
 from tests.e2e.kube import REPOSITORY, Body, Namespace, RunningWorld
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.traffic import Traffic, assert_each_once
@@ -144,23 +143,21 @@ class ProtectedTown(Town):
         return self.gateway_url().replace("http:", "https:")
 
     def deploy(self) -> None:
-        """Store a certificate and apply the example, as the guide does. Then get credentials for this machine."""
+        """Apply the example, as the guide does. Then get credentials for this machine."""
         vars(self).pop("url", None)  # a new Service has another address
-        authority, ca_file = Authority(), self.repository / "ca.crt"
-        ca_file.write_text(authority.pem)
+        ca_file = self.repository / "ca.crt"
+        ca_file.write_text(self.deploy_certificate())
+        self.wait("the token exists", lambda: bool(self.namespace.read_secret("town-token-folk")))
+        self.credentials = {"token": self.namespace.read_secret("town-token-folk"), "ca_file": str(ca_file)}
 
-        def store_certificate(*hosts: str) -> None:
-            certificate = authority.issue(hosts)
-            entries = {"tls.crt": certificate.chain, "tls.key": certificate.private_key, "ca.crt": authority.pem}
-            self.namespace.write_secret("town-tls", entries)
-
-        store_certificate("town-gateway")
+    def deploy_certificate(self) -> str:
+        """Apply the example with a certificate for the address that the tests use, and return its CA."""
         self.sync()
         # The tests connect to the Service's address, which is known only now.
         self.wait("the gateway has a Service", lambda: bool(self.url))
-        store_certificate("town-gateway", str(urlsplit(self.url).hostname))
+        self.namespace.patch("aw", self.name, {"gateway": {"hosts": [str(urlsplit(self.url).hostname)]}})
         self.wait("the token exists", lambda: bool(self.namespace.read_secret("town-token-folk")))
-        self.credentials = {"token": self.namespace.read_secret("town-token-folk"), "ca_file": str(ca_file)}
+        return self.namespace.read_secret("town-token-folk", "ca.crt")
 
     def wait_ready(self) -> None:
         """Wait by conditions and as a client, because the API server's proxy cannot pass a token on to a node."""

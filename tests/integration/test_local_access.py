@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import socket
 import ssl
 from pathlib import Path
 from typing import Any
@@ -46,6 +47,33 @@ def bearer(token: str) -> dict[str, str]:
 
 def pids(state: WorldState) -> list[int | None]:
     return [node.pid for node in state.nodes]
+
+
+async def test_generated_certificate_passes_strict_checks_and_is_reissued_without_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with LocalWorld(tmp_path, world(1, gateway={"tls": {}})) as local:
+        state = await local.up()
+        ca_file, port = state.access["certificate"]["caFile"], URL(state.gateway).port
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", state.gateway)
+        assert ca_file in "".join((await run_cli("status")).stdout.split())
+        context = ssl.create_default_context(cafile=ca_file)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+
+        def is_valid_for(host: str) -> bool:
+            with socket.create_connection(("127.0.0.1", port), timeout=SECONDS) as plain:
+                try:
+                    context.wrap_socket(plain, server_hostname=host).close()
+                except ssl.SSLCertVerificationError:
+                    return False
+            return True
+
+        assert [is_valid_for(host) for host in ("localhost", "127.0.0.1", "aurora.test")] == [True, True, False]
+        async with GatewayClient(state.gateway, ca_file=ca_file) as client:
+            await client.genesis()
+        await local.apply(world(1, gateway={"tls": {}, "hosts": ["aurora.test"]}))
+        await until(lambda: is_valid_for("aurora.test"), "the new certificate is served")
+        assert pids(await local.settled()) == pids(state)
 
 
 async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner_needs_neither(

@@ -118,7 +118,7 @@ def _find_client_access(secrets: SecretReader, world: Mapping[str, Any], pod: Ma
     name, gateway = world["metadata"]["name"], world["spec"].get("gateway") or {}
     status = (world.get("status") or {}).get("access")
     describe = secrets.kubectl.format_command(f"describe aw {name}")
-    if status is None and (gateway.get("tls") or gateway.get("access") is not None):
+    if status is None and (gateway.get("tls") is not None or gateway.get("access") is not None):
         message = f"the operator has not reported the certificate and the tokens of {name} yet"
         raise NotAvailable(message, remedy=f"run `{describe}` to see why")
     status, tls = status or {}, None
@@ -152,6 +152,7 @@ def _find_token(secrets: SecretReader, world_name: str, status: Mapping[str, Any
     rule = f'{{apiGroups: [""], resources: [secrets], resourceNames: [{[*secrets.problems][-1]}], verbs: [get]}}'
     raise Unauthorized(
         f"{world_name} needs a token, and none was found: {causes}",
-        remedy=f"set {TOKEN_VARIABLE}, or ask for a Role in {secrets.kubectl.namespace_phrase} that can read one of"
-        f" these Secrets, such as with the rule {rule}",
+        remedy=f"set {TOKEN_VARIABLE} without AGENTWORLD_GATEWAY, or ask for a Role in"
+        f" {secrets.kubectl.namespace_phrase} that can read one of these"
+        f" Secrets, such as with the rule {rule}",
     )

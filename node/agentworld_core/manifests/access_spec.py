@@ -60,8 +60,8 @@ class TlsSpec:
     """The certificate with which gateways and observers serve HTTPS."""
 
     #: Secret of the type kubernetes.io/tls, with the certificate chain in tls.crt and the private key in tls.key. A
-    #: renewed certificate is loaded without a restart.
-    secret_ref: SecretName
+    #: renewed certificate is loaded without a restart. If omitted, a CA and a certificate are generated and renewed.
+    secret_ref: SecretName | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -84,7 +84,7 @@ class TokenSpec:
     role: Annotated[str, choice("Read", "Submit", "Player")]
     #: Secret entry that holds the token. During a rotation, the value in the entry previous is accepted as well, or in
     #: <key>-previous if the key is not token. If omitted, a token is generated and stored in the Secret
-    #: <world>-token-<name>, under the key token.
+    #: <world>-token-<name>, under the key token, beside gateway and ca.crt.
     secret_ref: SecretEntry | None = None
     #: Increase this number to rotate a generated token. The old value remains valid for the duration of overlap.
     generation: Annotated[int, integer(1, 1_000_000)] = 1

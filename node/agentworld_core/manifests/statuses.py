@@ -325,6 +325,7 @@ class CertificateStatus:
     """The certificate that gateways and observers serve."""
 
     secret_name: ObjectName = ""  #: Name of the Secret in spec.gateway.tls.
+    ca_config_map_name: ObjectName = ""  #: ConfigMap whose entry ca.crt has the CA of a generated certificate.
     not_after: Time = ""  #: Time at which the certificate expires. Not set while there is no usable certificate.
     fingerprint: Annotated[str, text(64)] = ""  #: SHA-256 hash of the certificate, as 64 hex digits.
 

@@ -385,6 +385,8 @@ class ServiceSpec:
     #: Port on the Kubernetes nodes that leads to the HTTP port, usually from 30000 to 32767. Requires the type NodePort
     #: or LoadBalancer. If omitted, Kubernetes chooses one.
     node_port: Annotated[int | None, integer(1, 65_535)] = None
+    #: The load balancer in front of this Service ends TLS, so its type does not turn spec.gateway.tls on.
+    load_balancer_ends_tls: Annotated[bool, NoServerDefault()] = False
 
     def __post_init__(self) -> None:
         if self.load_balancer_source_ranges and self.type != "LoadBalancer":
@@ -481,11 +483,11 @@ class GatewaySpec(FollowerSpec):
     actions_per_agent: Annotated[int, integer(1, MAX_RATE), NoServerDefault()] = 0
     #: Serve the web UI at the root path of each gateway. Defaults to true.
     page: Annotated[bool, NoServerDefault()] = True
-    #: Host names, in addition to localhost, under which browsers may reach the gateway when the world runs locally
-    #: under `agentworld up`, such as aurora.test. On Kubernetes, the gateway accepts every host name.
+    #: Further host names or IPv4 addresses for a generated certificate, such as aurora.test. A local world accepts only
+    #: these names and localhost from browsers. On Kubernetes, the gateway accepts every host name.
     hosts: Annotated[tuple[str, ...], unique_strings(_host_name, 16), NoServerDefault()] = ()
     #: Serve HTTPS instead of plain HTTP on gateways and observers. While there is no usable certificate, they accept no
-    #: client connections.
+    #: client connections. Defaults to {} if their Service has the type NodePort or LoadBalancer.
     tls: TlsSpec | None = None
     #: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and the control routes
     #: then move to the internal port. If omitted, every client may use every route.

@@ -33,35 +33,36 @@ INTERNAL_KEY_ENTRY = "key"
 def access_secret(world: Metadata, policy: AccessPolicy) -> Object:
     """Build the Secret with the access file, which all node pods mount."""
     meta = metadata(world, objects.access_secret(world.name), component=ACCESS_COMPONENT)
-    return _secret(meta, {ACCESS_FILE: policy.to_json().encode()})
+    return build_secret(meta, {ACCESS_FILE: policy.to_json().encode()})
 
 
 def internal_secret(world: Metadata, key: str) -> Object:
     """Build the Secret with the key of the nodes' internal port."""
     meta = metadata(world, objects.internal_secret(world.name), component=ACCESS_COMPONENT)
-    return _secret(meta, {INTERNAL_KEY_ENTRY: key.encode()})
+    return build_secret(meta, {INTERNAL_KEY_ENTRY: key.encode()})
 
 
 def ticket_secret(world: Metadata, key: TicketKey) -> Object:
     """Build the Secret with the key that signs tickets. No pod mounts it."""
     meta = metadata(world, ticket_secret_name(world.name), component=ACCESS_COMPONENT)
-    return _secret(meta, {TICKET_KEY_ENTRY: key.secret.encode()})
+    return build_secret(meta, {TICKET_KEY_ENTRY: key.secret.encode()})
 
 
 def token_secret(world: Metadata, name: str, *, token: str, data: Mapping[str, bytes]) -> Object:
     """Build the Secret of a generated token."""
     meta = metadata(world, name, component=TOKEN_COMPONENT)
     meta["labels"][TOKEN_LABEL] = token
-    return _secret(meta, data)
+    return build_secret(meta, data)
 
 
-def _secret(meta: Object, data: Mapping[str, bytes]) -> Object:
+def build_secret(meta: Object, data: Mapping[str, bytes]) -> Object:
+    """Build a Secret from its metadata and its decoded entries."""
     entries = {key: to_base64(value) for key, value in data.items()}
     return {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "type": "Opaque", "data": entries}
 
 
 def select_access_secrets(owned_secrets: Mapping[str, Object]) -> dict[str, Object]:
-    """Return the Secrets with the access file, the internal key and the ticket key, by name.
+    """Return the Secrets with the access file, the internal key, the ticket key and an Ingress's certificate, by name.
 
     The label decides, because a Secret of ``spec.agentKeySecrets`` may have one of their names.
     """
@@ -108,7 +109,8 @@ def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:
     ingress = ["spec.gateway.ingress"] if gateway.replicas and gateway.ingress else []
     route = ["spec.gateway.httpRoute"] if gateway.replicas and gateway.http_route else []
     if gateway.access is None and (fields := [*services, *ingress, *route]):
-        remedy = "spec.gateway.access" if gateway.tls else "spec.gateway.access and spec.gateway.tls"
+        lacks_tls = gateway.tls is None and bool(ingress or route)
+        remedy = "spec.gateway.access and spec.gateway.tls" if lacks_tls else "spec.gateway.access"
         message = (
             f"the world is exposed by {listing(fields)} without access control, so everyone who reaches it can read it"
             f" and submit actions. Set {remedy}"
@@ -122,7 +124,7 @@ def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:
         )
         yield true(kind, reasons.NO_ACCESS_CONTROL, message)
     plain_ingress = [] if gateway.ingress and gateway.ingress.tls else ingress
-    if gateway.tls is None and (fields := [*services, *plain_ingress, *route]):
+    if gateway.tls is None and (fields := [*plain_ingress, *route]):
         message = (
             f"the world is exposed by {listing(fields)} without TLS, so tokens can be read on the network unless a"
             " proxy in front of it encrypts them. Set spec.gateway.tls"

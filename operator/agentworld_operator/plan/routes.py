@@ -8,6 +8,7 @@ from typing import Any
 from agentworld_core.manifests.exposure_spec import HttpRouteSpec, IngressSpec
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import World
+from agentworld_operator.plan.tls import ingress_secret_name
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object
 
@@ -35,6 +36,12 @@ def build_routes(world: World) -> dict[str, Object]:
     return routes
 
 
+def serves_generated_certificate(world: World) -> bool:
+    """Return whether a World has an Ingress that serves the generated certificate of the gateways."""
+    ingress, tls = world.spec.gateway.ingress, world.spec.gateway.tls
+    return ingress is not None and ingress.tls is None and tls is not None and tls.secret_ref is None
+
+
 def _build_ingress(world: World, ingress: IngressSpec) -> Object:
     gateway = world.spec.gateway
     backend = {"service": {"name": _gateway_name(world), "port": {"number": gateway.service.port}}}
@@ -45,6 +52,8 @@ def _build_ingress(world: World, ingress: IngressSpec) -> Object:
     # If the gateways use TLS, the Ingress must too. Otherwise it would carry their tokens in plain HTTP.
     if tls := ingress.tls or gateway.tls:
         secret = {"secretName": tls.secret_ref.name} if tls.secret_ref else {}
+        if serves_generated_certificate(world):
+            secret = {"secretName": ingress_secret_name(world.name)}
         spec["tls"] = [{"hosts": [ingress.host], **secret}]
     # ingress-nginx ignores the appProtocol of the Service.
     protocol = {f"{_NGINX}/backend-protocol": "HTTPS"} if gateway.tls else {}

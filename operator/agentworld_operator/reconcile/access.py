@@ -1,4 +1,4 @@
-"""Write the access policy and the token Secrets of a protected World, and get them to its nodes quickly.
+"""Write the access policy, the token Secrets and the CA of a protected World, and get them to its nodes quickly.
 
 ``agentworld_control.access`` makes the decisions. A reconcile applies them twice. ``update_access_early`` runs before
 the validation of the other manifests and before any node is polled, so that a revocation waits for neither.
@@ -23,8 +23,9 @@ from typing import Any
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access, referenced_secrets
+from agentworld_control.access_certificate import CertificateInputs, authority_secret_name, bundle_config_name
 from agentworld_control.access_status import access_conditions, access_status
-from agentworld_control.access_tokens import SecretData, token_secret_name
+from agentworld_control.access_tokens import CA_KEY, SecretData, token_secret_name
 from agentworld_control.conditions import Condition, false
 from agentworld_control.tickets import TicketKey, ticket_secret_name
 from agentworld_control.token_revocations import RECORD_ENTRY, read_requests, update_revocations
@@ -35,15 +36,24 @@ from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_operator.errors import Conflict, KubernetesError
-from agentworld_operator.plan import access
+from agentworld_operator.plan import access, tls
 from agentworld_operator.plan.pod_state import is_protected, read_pod_state
+from agentworld_operator.plan.routes import serves_generated_certificate
 from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.poll import NodeReports
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import ACCESS_REVISION, Object, annotation, data_of, label, name_of
+from agentworld_operator.resources.objects import (
+    ACCESS_REVISION,
+    COMPONENT_LABEL,
+    Object,
+    annotation,
+    data_of,
+    label,
+    name_of,
+)
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +94,7 @@ def parse_access_settings(raw_world: Object) -> World | None:
 
     A mistake in another field must not keep a token from being revoked.
     """
-    spec = raw_world.get("spec") or {}
+    spec = tls.with_default_tls(raw_world).get("spec") or {}
     reduced = {field: spec[field] for field in ("worldId", "paused", "trust") if field in spec}
     for section, fields in (("gateway", ("tls", "access")), ("network", ("peers", "allowedPeers"))):
         reduced[section] = {field: value for field, value in (spec.get(section) or {}).items() if field in fields}
@@ -95,11 +105,18 @@ def parse_access_settings(raw_world: Object) -> World | None:
     return world if isinstance(world, World) and world.spec.is_protected else None
 
 
-async def update_access_early(context: Context, applier: Applier, world: World, referenced: Referenced) -> None:
-    """Apply the edits of tokens and the certificate to a World that already has a policy."""
+async def update_access_early(
+    context: Context, applier: Applier, world: World, referenced: Referenced, *, is_partial: bool
+) -> None:
+    """Apply the edits of tokens and the certificate to a World that already has a policy.
+
+    ``is_partial`` means that the World is a result of ``parse_access_settings``.
+    """
     if world.spec.paused or not _has_policy(applier, world):
         return
-    writer = _AccessWriter(context, applier, world, referenced, revisions=None, may_close_peers=False)
+    writer = _AccessWriter(
+        context, applier, world, referenced, revisions=None, may_close_peers=False, is_partial=is_partial
+    )
     await writer.write()
     await _refresh_mounts(applier, world, {}, now_ms=context.now_ms())
 
@@ -113,14 +130,14 @@ async def reconcile_access(
     if not world.spec.is_protected and not any(map(is_protected, _pods_and_templates(applier))):
         if may_write:
             leftovers = [*_generated_secrets(applier).values(), *_access_secrets(applier).values()]
-            for secret in leftovers:
-                await applier.delete(secret)
+            for leftover in (*leftovers, *_authority_objects(applier, world).values()):
+                await applier.delete(leftover)
         return AccessResult()
     revisions = _revisions_of(scope, reports)
     writer = _AccessWriter(
         scope.context, applier, world, referenced, revisions=revisions, may_close_peers=_may_close_peers(scope)
     )
-    plan = await writer.write(reports.statuses.values()) if may_write else writer.plan()
+    plan = await writer.write(reports.statuses.values()) if may_write else writer.plan(is_read_only=True)
     due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
     if not world.spec.is_protected:
         return AccessResult(due_ms=tuple(due_ms))
@@ -152,6 +169,31 @@ def _explain_unwritten(world: World) -> Condition:
 
 def _access_secrets(applier: Applier) -> dict[str, Object]:
     return access.select_access_secrets(applier.owned("Secret"))
+
+
+def _authority_objects(applier: Applier, world: World) -> dict[str, Object]:
+    """Return the Secret and the ConfigMap of the generated CA if they exist, by kind."""
+    names = {"Secret": authority_secret_name(world.name), "ConfigMap": bundle_config_name(world.name)}
+    found = {kind: applier.get_owned(kind, name) for kind, name in names.items()}
+    return {kind: live for kind, live in found.items() if live and _is_part_of_authority(live)}
+
+
+def _is_part_of_authority(live: Object) -> bool:
+    return label(live, COMPONENT_LABEL) == tls.AUTHORITY_COMPONENT
+
+
+def _gateway_port(applier: Applier, world: World) -> int:
+    """Return the port of the gateways' Service as it is stored."""
+    service = applier.get_owned("Service", objects.follower_name(world.name, "gateway"))
+    return int(service["spec"]["ports"][0]["port"]) if service else world.spec.gateway.service.port
+
+
+def _explain_refusal(kind: str, name: str, error: KubernetesError) -> str:
+    log.warning("failed to write %s %s: %s", kind, name, error)
+    return (
+        f"{kind} {name} cannot be written (HTTP status {error.status}). Check the namespace's quota and admission"
+        " policies; the operator's log has the details"
+    )
 
 
 def _has_policy(applier: Applier, world: World) -> bool:
@@ -211,11 +253,14 @@ class _AccessWriter:
         *,
         revisions: Revisions | None,
         may_close_peers: bool,
+        is_partial: bool = False,
     ):
         self._context = context
         self._applier = applier
         self._world = world
+        self._is_partial = is_partial
         owned = applier.owned("Secret")
+        port = _gateway_port(applier, world) if is_partial else world.spec.gateway.service.port
         self._inputs = AccessInputs(
             world_name=world.name,
             spec=world.spec,
@@ -230,10 +275,28 @@ class _AccessWriter:
             revisions=revisions,
             may_close_peers=may_close_peers,
             ca_bundle=_read_ca_bundle(world, referenced),
+            gateway_url=tls.gateway_url(world, port),
         )
         self._unwritable: dict[str, str] = {}
+        self._authority_problems: dict[str, str] = {}
+        """Why the Secret or the ConfigMap of the generated CA cannot be written, by kind."""
 
-    def plan(self) -> AccessPlan:
+    def _read_certificate_inputs(self, *, is_read_only: bool = False) -> CertificateInputs:
+        applier, world = self._applier, self._world
+        stored = _authority_objects(applier, world)
+        pods = [pod for kind in ("validator", *FOLLOWERS) for pod in applier.pods_of(kind)]
+        return CertificateInputs(
+            authority=data_of(stored.get("Secret", {})),
+            bundle=(stored.get("ConfigMap", {}).get("data") or {}).get(CA_KEY, "").encode(),
+            names=tls.certificate_names(world, applier.owned("Service")),
+            node_addresses=tls.node_port_addresses(world, pods),
+            keeps_names=self._is_partial,
+            is_read_only=is_read_only,
+            authority_problem=self._authority_problems.get("Secret", ""),
+            bundle_problem=self._authority_problems.get("ConfigMap", ""),
+        )
+
+    def plan(self, *, is_read_only: bool = False) -> AccessPlan:
         generated = {name: data_of(secret) for name, secret in _generated_secrets(self._applier).items()}
         ticket_key = access.read_ticket_key(self._world.name, self._applier.owned("Secret"))
         previous = self._inputs.previous.players if self._inputs.previous else None
@@ -243,6 +306,7 @@ class _AccessWriter:
             self._inputs,
             generated=generated,
             unwritable=self._unwritable,
+            certificate=self._read_certificate_inputs(is_read_only=is_read_only),
             revocations=update_revocations(entries.get(RECORD_ENTRY, b""), self._inputs.previous, now_ms=now_ms),
             open_requests=tuple(read_requests(entries)),
             ticket_key=ticket_key.public_key if ticket_key else "",
@@ -254,7 +318,7 @@ class _AccessWriter:
         return plan_access(inputs, now_ms=now_ms, random_bytes=secrets.token_bytes)
 
     async def write(self, statuses: Iterable[NodeStatus] = ()) -> AccessPlan:
-        """Write the token Secrets and then the policy, and return the plan of that policy.
+        """Write the CA, the token Secrets and then the policy, and return the plan of that policy.
 
         A token whose Secret cannot be written is planned again without the change, so that the other edits apply.
         """
@@ -266,10 +330,10 @@ class _AccessWriter:
         except KubernetesError as error:
             # The plan reports a missing key or an open request, and the other edits must still apply.
             log.warning("failed to update Secret %s: %s", ticket_secret_name(self._world.name), error)
-        plan = self.plan()
+        plan = await self._write_authority(self.plan())
         while failures := await self._write_tokens(plan):
             self._unwritable |= failures
-            plan = self.plan()
+            plan = await self._write_authority(self.plan())
         for name in plan.deletes:
             try:
                 await self._applier.delete(_generated_secrets(self._applier)[name])
@@ -278,7 +342,63 @@ class _AccessWriter:
                 log.warning("failed to delete the Secret of the removed token %s: %s", name, error)
         await self._ensure(access.access_secret(self._world.metadata, plan.policy))
         await self._ensure(access.internal_secret(self._world.metadata, plan.policy.internal_key))
+        if plan.policy == access.read_policy(self._world.name, self._applier.owned("Secret")):
+            await self._follow_policy(plan)
         return plan
+
+    async def _write_authority(self, plan: AccessPlan) -> AccessPlan:
+        """Store the generated CA and then its bundle, and return a plan that uses only a CA that is stored."""
+        stored, world = self._read_certificate_inputs(), self._world.metadata
+        is_changed = bool(plan.tls.authority) and plan.tls.authority != stored.authority
+        if is_changed and not await self._write_authority_object(tls.authority_secret(world, plan.tls.authority)):
+            plan = self.plan()
+        is_changed = bool(plan.tls.authority) and plan.tls.bundle not in (b"", stored.bundle)
+        if is_changed and not await self._write_authority_object(tls.bundle_config_map(world, plan.tls.bundle)):
+            plan = self.plan()
+        return plan
+
+    async def _write_authority_object(self, desired: Object) -> bool:
+        """Write the Secret or the ConfigMap of the CA, and return whether that worked. Otherwise record the problem.
+
+        A failure must not delay the revocation of a token, and an object of the user must not hold up the pods.
+        """
+        kind, name, problem = desired["kind"], name_of(desired), ""
+        try:
+            if live := _authority_objects(self._applier, self._world).get(kind):
+                await self._replace_data(live, desired)
+            elif (other := await self._context.kube.get(kind, self._world.metadata.namespace, name)) is None:
+                if not await self._applier.create(desired):
+                    problem = f"{kind} {name} cannot be created; see the Degraded condition"
+            elif _is_part_of_authority(other) and objects.belongs_to(other, self._world.metadata.uid):
+                raise Conflict(f"{kind} {name} was created after the World's objects were read", status=409)
+            else:
+                problem = f"{kind} {name} exists, but was not generated for this World. Rename or delete it"
+        except Conflict:
+            raise  # the plan was made from an outdated CA
+        except KubernetesError as error:
+            problem = _explain_refusal(kind, name, error)
+        if problem:
+            self._authority_problems[kind] = problem
+        return not problem
+
+    async def _follow_policy(self, plan: AccessPlan) -> None:
+        """Give the certificate of the stored policy to the Ingress, and delete a CA that the policy no longer uses."""
+        certificate, name = plan.policy.tls, tls.ingress_secret_name(self._world.name)
+        live = _access_secrets(self._applier).get(name)
+        is_needed = live is not None if self._is_partial else serves_generated_certificate(self._world)
+        if is_needed and certificate is not None and certificate.chain:
+            await self._ensure(tls.ingress_secret(self._world.metadata, certificate))
+        elif live is not None and not is_needed:
+            await self._applier.delete(live)
+        if not plan.tls.authority and not self._authority_problems:
+            for leftover in _authority_objects(self._applier, self._world).values():
+                await self._applier.delete(leftover)
+
+    async def _replace_data(self, live: Object, desired: Object) -> None:
+        """Replace all entries of an object. Raise Conflict if it has changed since it was read."""
+        version = {"resourceVersion": live["metadata"]["resourceVersion"]}
+        removals = dict.fromkeys(live.get("data") or {})
+        await self._applier.patch(live, {"metadata": version, "data": {**removals, **desired["data"]}})
 
     async def _update_ticket_key(self) -> None:
         """Create the ticket key if the World needs one, and delete it otherwise, so that old tickets stay revoked.
@@ -334,11 +454,7 @@ class _AccessWriter:
             except Conflict:
                 raise  # the plan was made from an outdated Secret
             except KubernetesError as error:
-                log.warning("failed to write Secret %s: %s", name, error)
-                problem = (
-                    f"Secret {name} cannot be written (HTTP status {error.status}). Check the namespace's quota and"
-                    " admission policies; the operator's log has the details"
-                )
+                problem = _explain_refusal("Secret", name, error)
             if problem:
                 failures[token] = problem
         return failures
@@ -351,9 +467,7 @@ class _AccessWriter:
         desired = access.token_secret(self._world.metadata, name, token=token, data=data)
         live = _generated_secrets(self._applier).get(token)
         if live is not None:
-            version = {"resourceVersion": live["metadata"]["resourceVersion"]}
-            removals = dict.fromkeys(live.get("data") or {})
-            await self._applier.patch(live, {"metadata": version, "data": {**removals, **desired["data"]}})
+            await self._replace_data(live, desired)
             return ""
         other = await self._context.kube.get("Secret", self._world.metadata.namespace, name)
         if other is None:

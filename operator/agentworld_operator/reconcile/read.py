@@ -11,6 +11,7 @@ from agentworld_core.planning.topology import WORLD_LABEL, reserved_name_error
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, OPTIONAL_KINDS, KubernetesApi
 from agentworld_operator.plan.sinks import UNREADABLE, Reference
+from agentworld_operator.plan.tls import with_default_tls
 from agentworld_operator.reconcile.context import ApiSnapshot
 from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
 
@@ -35,7 +36,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
         *(find_children(kind) for kind in CHILD_KINDS),
     )
     invalid: dict[str, InvalidManifest] = {}
-    world = _parse(raw_world, invalid)
+    world = _parse(with_default_tls(raw_world), invalid)
     own_validators, own_keys = resources_of(name, raw_validators), resources_of(name, raw_keys)
     validators = [_parse(raw, invalid) for raw in own_validators]
     keys = [_parse(raw, invalid) for raw in own_keys]

@@ -111,7 +111,7 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     if world := snapshot.world or parse_access_settings(raw_world):
         # This comes before all other steps, so that no failure of theirs delays the revocation of a token.
         access_secrets = await read_referenced(context.kube, access_references(world))
-        await update_access_early(context, applier, world, access_secrets)
+        await update_access_early(context, applier, world, access_secrets, is_partial=snapshot.world is None)
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
         return Outcome(degraded_reason=reasons.INVALID_SPEC)

@@ -22,6 +22,7 @@ from agentworld_core.membership.parties import members_by_party
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE
+from agentworld_operator.plan.tls import gateway_url
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, selector
 from agentworld_operator.resources.status import (
@@ -424,6 +425,4 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
     world = facts.topology.world
     if not world.spec.gateway.replicas:
         return {}
-    host = f"{objects.follower_name(world.name, 'gateway')}.{world.metadata.namespace}.svc"
-    scheme = "http" if world.spec.gateway.tls is None else "https"
-    return {"gateway": f"{scheme}://{host}:{world.spec.gateway.service.port}"}
+    return {"gateway": gateway_url(world, world.spec.gateway.service.port)}

@@ -34,10 +34,12 @@ VALIDATOR_SETTINGS: list[Spec] = [
     {"storage": {"labels": {"team": "games"}, "annotations": {"example.com/team": "games"}}},
 ]
 
+# The clients of the simulator and of the real cluster use plain HTTP.
+_NODE_PORT = {"type": "NodePort", "loadBalancerEndsTls": True}
 _SERVICE_SETTINGS: list[Spec] = [
     {"service": {"port": 80, "annotations": {"example.com/team": "games"}}},
-    {"service": {"type": "NodePort", "externalTrafficPolicy": "Local"}},
-    {"service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24"]}},
+    {"service": {**_NODE_PORT, "externalTrafficPolicy": "Local"}},
+    {"service": {**_NODE_PORT, "type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24"]}},
     {"networkPolicyPeers": [{"podSelector": {}}]},
 ]
 _INGRESS = {"host": "aurora.example", "className": "nginx", "annotations": {"example.com/team": "games"}}
@@ -51,8 +53,8 @@ WORLD_SETTINGS: list[Spec] = [
     *({"observers": {"replicas": 1, "template": item}} for item in POD_SETTINGS),
     *({"gateway": item} for item in _SERVICE_SETTINGS),
     *({"observers": {"replicas": 1, **item}} for item in _SERVICE_SETTINGS),
-    {"gateway": {"service": {"type": "NodePort", "nodePort": 30080}}},
-    {"observers": {"replicas": 1, "service": {"type": "NodePort", "nodePort": 30081, "peerPort": 4002}}},
+    {"gateway": {"service": {**_NODE_PORT, "nodePort": 30080}}},
+    {"observers": {"replicas": 1, "service": {**_NODE_PORT, "nodePort": 30081, "peerPort": 4002}}},
     {"gateway": {"rateLimit": {"requestsPerSecond": 5000, "burst": 9000}, "actionsPerAgent": 500}},
     {"gateway": {"page": False, "hosts": ["aurora.example"]}},
     {"gateway": {"ingress": {**_INGRESS, "tls": {"secretRef": {"name": "tls"}}}}},

@@ -17,6 +17,7 @@ from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod, volume_claim
 from agentworld_operator.plan.routes import build_routes
 from agentworld_operator.plan.sinks import plan_sinks, referenced_objects
+from agentworld_operator.plan.tls import with_default_tls
 from agentworld_operator.reconcile.apply import covers
 from agentworld_operator.resources.objects import REACHED_HEIGHT, Object, annotation
 from tests.effort import few_of
@@ -29,12 +30,14 @@ TESTED_ELSEWHERE = (
     "consensus.faultModel",
     "deletionPolicy",
     "gateway.access.players",
+    "gateway.service.loadBalancerEndsTls",
     "genesis.modules",
     "genesis.state",
     "governance.fuelLimit",
     "governance.maxStateBytes",
     "governance.rules",
     "governance.threshold",
+    "observers.service.loadBalancerEndsTls",
     "observers.service.peerPort",
     "paused",
     "restore",
@@ -45,10 +48,12 @@ TESTED_ELSEWHERE = (
 
 SKIPPED_WHILE_RUNNING = (
     "gateway.access.players",
+    "gateway.service.loadBalancerEndsTls",
     "gateway.tls",
     "governance.fuelLimit",
     "governance.maxStateBytes",
     "governance.threshold",
+    "observers.service.loadBalancerEndsTls",
     "observers.service.peerPort",
     "restore",
     "trust",
@@ -103,7 +108,8 @@ def test_edit_of_any_field_changes_an_object_or_is_reported_as_ineffective(secti
 
 def topology_of(harness: Harness) -> Topology:
     """Return the topology planned from the currently stored resources."""
-    stored = [parse_manifest(item) for (kind, *_), item in harness.kube.objects.items() if kind in OWN_KINDS]
+    raw = [item for (kind, *_), item in harness.kube.objects.items() if kind in OWN_KINDS]
+    stored = [parse_manifest(with_default_tls(item)) for item in raw]
     (declared,) = [item for item in stored if isinstance(item, World)]
     validators = [item for item in stored if isinstance(item, Validator)]
     return plan_world(declared, validators, [item for item in stored if isinstance(item, MembershipKey)])

@@ -1783,6 +1783,10 @@ spec:
                         format: int32
                         minimum: 1
                         maximum: 65535
+                      loadBalancerEndsTls:
+                        description: The load balancer in front of this Service ends TLS, so its type does not turn spec.gateway.tls
+                          on.
+                        type: boolean
                     x-kubernetes-validations:
                     - rule: '!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0 || self.type
                         == ''LoadBalancer'''
@@ -2809,9 +2813,9 @@ spec:
                     description: Serve the web UI at the root path of each gateway. Defaults to true.
                     type: boolean
                   hosts:
-                    description: Host names, in addition to localhost, under which browsers may reach the gateway when the
-                      world runs locally under `agentworld up`, such as aurora.test. On Kubernetes, the gateway accepts every
-                      host name.
+                    description: Further host names or IPv4 addresses for a generated certificate, such as aurora.test. A
+                      local world accepts only these names and localhost from browsers. On Kubernetes, the gateway accepts
+                      every host name.
                     type: array
                     maxItems: 16
                     x-kubernetes-list-type: set
@@ -2823,13 +2827,13 @@ spec:
                         message: 'is not a valid host name: use lower-case letters, digits, ''-'' and ''.'', without a port'
                   tls:
                     description: Serve HTTPS instead of plain HTTP on gateways and observers. While there is no usable certificate,
-                      they accept no client connections.
+                      they accept no client connections. Defaults to {} if their Service has the type NodePort or LoadBalancer.
                     type: object
-                    required: [secretRef]
                     properties:
                       secretRef:
                         description: Secret of the type kubernetes.io/tls, with the certificate chain in tls.crt and the private
-                          key in tls.key. A renewed certificate is loaded without a restart.
+                          key in tls.key. A renewed certificate is loaded without a restart. If omitted, a CA and a certificate
+                          are generated and renewed.
                         type: object
                         required: [name]
                         properties:
@@ -2878,7 +2882,8 @@ spec:
                             secretRef:
                               description: Secret entry that holds the token. During a rotation, the value in the entry previous
                                 is accepted as well, or in <key>-previous if the key is not token. If omitted, a token is
-                                generated and stored in the Secret <world>-token-<name>, under the key token.
+                                generated and stored in the Secret <world>-token-<name>, under the key token, beside gateway
+                                and ca.crt.
                               type: object
                               required: [name]
                               properties:
@@ -3186,6 +3191,8 @@ spec:
                         format: int32
                         minimum: 1
                         maximum: 65535
+                      loadBalancerEndsTls:
+                        type: boolean
                       peerPort:
                         type: integer
                         format: int32
@@ -5189,6 +5196,8 @@ spec:
                     type: object
                     properties:
                       secretName:
+                        type: string
+                      caConfigMapName:
                         type: string
                       notAfter:
                         type: string
