@@ -14,11 +14,11 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 
 from agentworld_client.scripts.rule_names import parse_module, suggest_name
+from agentworld_client.scripts.script_calls import certain_spellings
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.generated_names import RESERVED_PREFIX
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 from agentworld_core.world.modules.script_names import Namespace
-from agentworld_sandbox.script_calls import certain_spellings
 from agentworld_sandbox.script_errors import raise_errors
 from agentworld_sandbox.script_imports import IO_REMEDY, find_defined_names, find_missing_members
 from agentworld_sandbox.script_types import walk_evaluated

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from agentworld_client.scripts.build_warnings import BuildWarning
 from agentworld_client.scripts.event_names import EVENT_SYNONYMS, suggest_event
+from agentworld_client.scripts.script_calls import ScriptCall, find_calls, string_constants
 from agentworld_core.ids import KIND_LENGTH, is_kind
 from agentworld_core.world.actions import payload_schemas_for
 from agentworld_core.world.agent_keys import AGENT_REKEY
@@ -18,7 +19,6 @@ from agentworld_core.world.modules.output import is_kernel_kind
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.rule_schema import script_error
 from agentworld_core.world.state import AGENT_KEYS, MAX_PROTOCOL_VERSION
-from agentworld_sandbox.script_calls import ScriptCall, find_calls, string_constants
 
 _KIND_SYNTAX = (
     f"use up to four dot-separated lower-case words and at most {KIND_LENGTH} characters, such as lake.fish_caught; "

@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from agentworld_client.scripts.script_calls import certain_spellings
 from agentworld_core.world.modules.script_names import imported_name, key_of, list_modules
-from agentworld_sandbox.script_calls import certain_spellings
 
 FUNCTIONS = (ast.FunctionDef, ast.Lambda)
 _SCOPES = (*FUNCTIONS, ast.Module, ast.ClassDef, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)

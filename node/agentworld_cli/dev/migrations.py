@@ -18,13 +18,13 @@ from agentworld_cli.dev.event_lines import print_message
 from agentworld_cli.dev.script_hints import parse_script, serialize
 from agentworld_cli.formats import Output
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.scripts.script_calls import find_calls
 from agentworld_core.codec import decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_ROWS_CHANGED
 from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_sandbox.migration_driver import PROGRESS_ROW
-from agentworld_sandbox.script_calls import find_calls
 from agentworld_supervisor.module_files import ModuleFile
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
 
