@@ -261,19 +261,22 @@ def _agent_key_rows(state: WorldState) -> list[tuple[object, ...]]:
     ]
 
 
+def _describe_certificate(certificate: Mapping[str, str]) -> list[tuple[str, str]]:
+    validity = f"valid until {certificate['notAfter']}" if "notAfter" in certificate else "no usable certificate"
+    if "secretName" in certificate:
+        return [("TLS", f"Secret {certificate['secretName']}, {validity}")]
+    place = certificate.get("caFile") or f"ConfigMap {certificate['caConfigMapName']}"
+    return [("TLS", f"generated, {validity}"), ("CA", place)]
+
+
 def print_access(state: WorldState) -> None:
     """Print the certificate and the tokens of a protected world. A token is shown as the place that holds it."""
     access = state.access
     if not access:
         return
     certificate = access.get("certificate")
-    if certificate is None:
-        tls = "off"
-    elif "notAfter" in certificate:
-        tls = f"Secret {certificate['secretName']}, valid until {certificate['notAfter']}"
-    else:
-        tls = f"Secret {certificate['secretName']}, no usable certificate"
-    pairs = [("TLS", tls), ("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
+    pairs = [("TLS", "off")] if certificate is None else _describe_certificate(certificate)
+    pairs += [("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
     if "players" in access:
         issuer = ", ".join(access["players"].get("issuers", ())) or access["players"].get("issuer")
         pairs.append(("players", f"tickets, and tokens of {issuer}" if issuer else "tickets"))

@@ -36,7 +36,10 @@ DATA_FILES = (
 DEPLOYMENT_FILES = written(rf"record\.json|{BUILD_FILE}") + "|download/" + written(rf"{ID_PATTERN}\.(wasm|json)")
 """The paths in the directory of one WorldModule."""
 ACCESS_FILES = (
-    "access/" + written(r"(access|tokens|revocations)\.json|(internal|ticket)-key") + "|tokens/" + written(ID_PATTERN)
+    "access/"
+    + written(r"(access|tokens|revocations|ca-key)\.json|(internal|ticket)-key|ca\.crt")
+    + "|tokens/"
+    + written(ID_PATTERN)
 )
 
 TOP_LEVEL_NAMES = "|".join(
