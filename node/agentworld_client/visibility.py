@@ -296,7 +296,8 @@ class PlayerState:
         """Return a page of the rows of a table that an agent may see, with keys that start with ``prefix``.
 
         The result has ``rows`` by key, and ``more``. If that is true, pass its ``after`` to get the next page. Raises
-        NotFound for an unknown agent or table. A private table has no rows.
+        NotFound for an unknown agent or table, and for a private table of a module without a view. Any other private
+        table has no rows.
         """
         self._find_agent(agent_id)
         if table == SEAL_TABLE:
@@ -305,6 +306,9 @@ class PlayerState:
         tables = _table_prefixes(self._modules, agent_id)
         module_id, dot, name = table.partition(".")
         if dot and module_id in self._modules and is_private(self._modules[module_id], name):
+            if not self._modules[module_id].get("view"):
+                remedy = "add a @view to the rules that returns the rows which an agent may see"
+                raise NotFound("is private, and its module has no view", field="table", value=table, remedy=remedy)
             return {"rows": {}, "more": False}
         if table not in tables:
             remedy = f"choose one of {', '.join(tables)}"

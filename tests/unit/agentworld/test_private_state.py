@@ -181,7 +181,8 @@ def test_without_a_view_no_agent_sees_the_private_row_with_its_name(tmp_path, mo
     for game in (world, world.fork("copy")):
         for guest in game.agents(["deck", "initial"]):
             assert game.view(guest.id)["rows"] == {}
-            assert player_state(game).rows(guest.id, "pack.wolves") == {"rows": {}, "more": False}
+            with pytest.raises(NotFound, match="is private, and its module has no view"):
+                player_state(game).rows(guest.id, "pack.wolves")
             guest.act("agent.leave")
             assert game.view(guest.id)["rows"] == {}
 
@@ -283,7 +284,8 @@ def test_a_private_table_with_an_empty_name_is_private(tmp_path):
     world = World(save(tmp_path, "pack", PACK.replace('rows("wolves"', 'rows(""')))
     for agent in world.agents(["ada", "bob"]):
         agent.act("pack.bite")
-    assert player_state(world).rows("bob", "pack.")["rows"] == {}
+    with pytest.raises(NotFound, match="is private"):
+        player_state(world).rows("bob", "pack.")
 
 
 @pytest.mark.slow
