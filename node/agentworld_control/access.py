@@ -139,7 +139,7 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
     """Plan the policy and the token Secrets. A World that is no longer protected gets a policy that admits everyone."""
     spec, access = inputs.spec, inputs.spec.gateway.access
     token_specs = access.tokens if access else ()
-    tls = _plan_tls(inputs, now_ms=now_ms, random_bytes=random_bytes)
+    tls = _plan_tls(inputs, now_ms=now_ms)
     entries = {GATEWAY_KEY: inputs.gateway_url.encode(), CA_KEY: tls.bundle}
     connection = {key: value for key, value in entries.items() if value and inputs.gateway_url}
     tokens = tuple(
@@ -274,12 +274,12 @@ def _describe_duplicate(kept: TokenGrant, other_name: str) -> str:
     )
 
 
-def _plan_tls(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]) -> TlsPlan:
+def _plan_tls(inputs: AccessInputs, *, now_ms: int) -> TlsPlan:
     tls, served = inputs.spec.gateway.tls, inputs.previous.tls if inputs.previous else None
     if tls is None:
         return TlsPlan()
     if tls.secret_ref is None:
-        return _plan_generated_tls(inputs, served, now_ms=now_ms, random_bytes=random_bytes)
+        return _plan_generated_tls(inputs, served, now_ms=now_ms)
     certificate, reason, due_ms = _plan_certificate(tls.secret_ref.name, inputs, now_ms=now_ms)
     bundles = []
     # Most public CAs leave no ca.crt in the Secret. An entry with anything but certificates is never passed on.
@@ -304,9 +304,7 @@ def _token_bundles(inputs: AccessInputs) -> list[bytes]:
     return [inputs.generated.get(token.name, {}).get(CA_KEY, b"") for token in tokens if token.secret_ref is None]
 
 
-def _plan_generated_tls(
-    inputs: AccessInputs, served: ServerCertificate | None, *, now_ms: int, random_bytes: Callable[[int], bytes]
-) -> TlsPlan:
+def _plan_generated_tls(inputs: AccessInputs, served: ServerCertificate | None, *, now_ms: int) -> TlsPlan:
     stored = inputs.certificate
     generated = plan_generated_certificate(
         stored,
@@ -316,7 +314,6 @@ def _plan_generated_tls(
         token_bundles=_token_bundles(inputs),
         is_served_everywhere=inputs.is_loaded_everywhere,
         now_ms=now_ms,
-        random_bytes=random_bytes,
     )
     facts = describe_certificate(generated.certificate.chain) if generated.certificate.chain else None
     reason, problem = "", stored.authority_problem or stored.bundle_problem

@@ -1,4 +1,4 @@
-"""Plan the CA and the certificate of a World with ``tls: {}``. The functions here are pure.
+"""Plan the CA and the certificate of a World with ``tls: {}``. The functions here do no I/O.
 
 The keys of the CA are stored apart from everything that nodes and clients get. The server's certificate is stored only
 in the access policy, followed by the certificate of its CA. Clients get a bundle of CA certificates.
@@ -30,7 +30,6 @@ from agentworld_core.errors import InvalidField
 from agentworld_util.certificate_issuing import (
     CLOCK_SKEW_MS,
     KeyPair,
-    RandomBytes,
     create_authority,
     is_generated_authority,
     is_issued_by,
@@ -128,7 +127,6 @@ def plan_generated_certificate(
     token_bundles: Collection[bytes],
     is_served_everywhere: bool,
     now_ms: int,
-    random_bytes: RandomBytes,
 ) -> GeneratedCertificate:
     """Take the next step in the life of the CA and the certificate.
 
@@ -141,7 +139,7 @@ def plan_generated_certificate(
         return GeneratedCertificate(certificate=served, bundle=inputs.bundle, authority=data)
     node_addresses = _update_node_addresses(inputs)
     if not inputs.authority_problem:
-        data = _renew_authority(data, world_name, now_ms=now_ms, random_bytes=random_bytes)
+        data = _renew_authority(data, world_name, now_ms=now_ms)
         data = _record_publication(data, copies, now_ms=now_ms)
         data[NODE_ADDRESSES_KEY] = " ".join(node_addresses).encode()
     newest, old = (_read_authority(data, key, now_ms=now_ms) for key in (NEWEST_KEY, OLD_KEY))
@@ -176,7 +174,7 @@ def plan_generated_certificate(
         signer, switch_ms = newest, None
     # A clock that is far behind must neither replace the CA nor get a certificate that has already expired.
     if signer is not None and now_ms >= signer.not_before_ms:
-        served = _renew_certificate(served, signer, names, now_ms=now_ms, random_bytes=random_bytes)
+        served = _renew_certificate(served, signer, names, now_ms=now_ms)
     return GeneratedCertificate(certificate=served, bundle=bundle, authority=data, switch_ms=switch_ms)
 
 
@@ -203,13 +201,13 @@ def _read_authority(data: SecretData, key: str, *, now_ms: int) -> KeyPair | Non
     return authority if authority is not None and now_ms < authority.not_after_ms else None
 
 
-def _renew_authority(data: SecretData, world_name: str, *, now_ms: int, random_bytes: RandomBytes) -> dict[str, bytes]:
+def _renew_authority(data: SecretData, world_name: str, *, now_ms: int) -> dict[str, bytes]:
     """Add a new CA if the newest one is missing, damaged or due."""
     newest = _read_authority(data, NEWEST_KEY, now_ms=now_ms)
     if newest is not None and now_ms < newest.not_after_ms - AUTHORITY_RENEWAL_MS:
         return dict(data)
     end_ms = now_ms + AUTHORITY_LIFETIME_MS
-    created = create_authority(world_name, now_ms=now_ms, not_after_ms=end_ms, random_bytes=random_bytes)
+    created = create_authority(world_name, now_ms=now_ms, not_after_ms=end_ms)
     return {**data, **({OLD_KEY: newest.pem} if newest else {}), NEWEST_KEY: created.pem}
 
 
@@ -241,7 +239,7 @@ def _issued_at_ms(certificate: ServerCertificate) -> int:
 
 
 def _renew_certificate(
-    served: ServerCertificate, signer: KeyPair, names: set[str], *, now_ms: int, random_bytes: RandomBytes
+    served: ServerCertificate, signer: KeyPair, names: set[str], *, now_ms: int
 ) -> ServerCertificate:
     """Return the served certificate, or a new one if it has another issuer or other names, or is due."""
     if served.chain and is_issued_by(_parse(served.chain.encode())[0], signer.certificate):
@@ -250,9 +248,7 @@ def _renew_certificate(
         if set(facts.names) == names and facts.is_valid(now_ms) and not is_due:
             return served
     end_ms = min(now_ms + CERTIFICATE_LIFETIME_MS, signer.not_after_ms)
-    pair = issue_server_certificate(
-        sorted(names), signer, now_ms=now_ms, not_after_ms=end_ms, random_bytes=random_bytes
-    )
+    pair = issue_server_certificate(sorted(names), signer, now_ms=now_ms, not_after_ms=end_ms)
     chain = pair.certificate_pem + signer.certificate_pem
     return ServerCertificate(chain=chain.decode(), private_key=pair.key_pem.decode())
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
-import secrets
 import ssl
 from pathlib import Path
 
@@ -75,8 +74,6 @@ def _read(file: Path) -> x509.Certificate | None:
 
 def _create(file: Path, host: str, now: datetime.datetime) -> x509.Certificate:
     now_ms = int(now.timestamp()) * 1000
-    pair = issue_server_certificate(
-        [host], None, now_ms=now_ms, not_after_ms=now_ms + _VALIDITY_MS, random_bytes=secrets.token_bytes
-    )
+    pair = issue_server_certificate([host], None, now_ms=now_ms, not_after_ms=now_ms + _VALIDITY_MS)
     write_atomically(file, pair.pem, mode=0o600)
     return pair.certificate

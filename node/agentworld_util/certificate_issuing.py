@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import ipaddress
-from collections.abc import Callable, Iterable
+import secrets
+from collections.abc import Iterable
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -17,8 +18,6 @@ from agentworld_core.dataclass import dataclass
 
 CLOCK_SKEW_MS = 86_400_000
 """How long before its creation a certificate is valid, for clients whose clock is behind."""
-
-RandomBytes = Callable[[int], bytes]
 
 _ORGANIZATION = x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "agent-world")
 
@@ -82,14 +81,14 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     return True
 
 
-def create_authority(title: str, *, now_ms: int, not_after_ms: int, random_bytes: RandomBytes) -> KeyPair:
+def create_authority(title: str, *, now_ms: int, not_after_ms: int) -> KeyPair:
     """Create a CA that can sign the certificates of servers, but no further CA."""
-    key = _create_key(random_bytes)
+    key = _create_key()
     # Some clients look an issuer up by its name alone, so two CAs in one bundle must not share it.
-    common_name = x509.NameAttribute(x509.NameOID.COMMON_NAME, f"{title:.48} CA {random_bytes(4).hex()}")
+    common_name = x509.NameAttribute(x509.NameOID.COMMON_NAME, f"{title:.48} CA {secrets.token_hex(4)}")
     name = x509.Name([_ORGANIZATION, common_name])
     certificate = (
-        _start_certificate(name, name, key, now_ms=now_ms, not_after_ms=not_after_ms, random_bytes=random_bytes)
+        _start_certificate(name, name, key, now_ms=now_ms, not_after_ms=not_after_ms)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(is_authority=True), critical=True)
         .sign(key, hashes.SHA256())
@@ -98,13 +97,13 @@ def create_authority(title: str, *, now_ms: int, not_after_ms: int, random_bytes
 
 
 def issue_server_certificate(
-    hosts: Iterable[str], issuer: KeyPair | None, *, now_ms: int, not_after_ms: int, random_bytes: RandomBytes
+    hosts: Iterable[str], issuer: KeyPair | None, *, now_ms: int, not_after_ms: int
 ) -> KeyPair:
     """Issue a certificate for DNS names and IP addresses. Without ``issuer``, it is self-signed."""
-    key, name = _create_key(random_bytes), x509.Name.from_rfc4514_string("CN=agent-world")
+    key, name = _create_key(), x509.Name.from_rfc4514_string("CN=agent-world")
     issuer_name, issuer_key = (issuer.certificate.subject, issuer.key) if issuer else (name, key)
     builder = (
-        _start_certificate(name, issuer_name, key, now_ms=now_ms, not_after_ms=not_after_ms, random_bytes=random_bytes)
+        _start_certificate(name, issuer_name, key, now_ms=now_ms, not_after_ms=not_after_ms)
         .add_extension(x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False)
         .add_extension(x509.ExtendedKeyUsage([x509.oid.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
     )
@@ -130,13 +129,8 @@ def _general_name(host: str) -> x509.DNSName | x509.IPAddress:
         return x509.DNSName(host)
 
 
-def _create_key(random_bytes: RandomBytes) -> ec.EllipticCurvePrivateKey:
-    curve = ec.SECP256R1()  # Browsers do not accept Ed25519 certificates.
-    # The 64 extra bits make the bias of the remainder negligible, as in FIPS 186-5, A.2.1.
-    return ec.derive_private_key(int.from_bytes(random_bytes(40)) % (_P256_ORDER - 1) + 1, curve)
-
-
-_P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+def _create_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())  # Browsers do not accept Ed25519 certificates.
 
 
 def _start_certificate(
@@ -146,14 +140,12 @@ def _start_certificate(
     *,
     now_ms: int,
     not_after_ms: int,
-    random_bytes: RandomBytes,
 ) -> x509.CertificateBuilder:
     start, end = (
         datetime.datetime.fromtimestamp(time_ms // 1000, datetime.UTC)
         for time_ms in (now_ms - CLOCK_SKEW_MS, not_after_ms)
     )
-    serial_number = int.from_bytes(random_bytes(16)) + 1
-    builder = x509.CertificateBuilder(issuer, subject, key.public_key(), serial_number, start, end)
+    builder = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number(), start, end)
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
 
 
