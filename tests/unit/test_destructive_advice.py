@@ -93,6 +93,10 @@ CASES = {
         "supervisor/test_resumed_restore.py",
         "test_verification_resumes_and_a_finished_run_is_not_reused",
     ),
+    "was not generated for this World. Rename or delete it": (
+        "operator/test_generated_tls.py",
+        "test_users_object_with_the_name_of_the_ca_is_kept_and_reported",
+    ),
     "agentworld reset": (
         "cli/test_local_worlds.py",
         "test_reset_does_not_delete_the_world_of_another_project_unless_named",
