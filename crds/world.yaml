@@ -2835,8 +2835,8 @@ spec:
                             maxLength: 253
                             minLength: 1
                   access:
-                    description: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and
-                      the control routes then move to the internal port. If omitted, every client may use every route.
+                    description: Clients of gateways and observers, and their roles. If omitted, clients need the token named
+                      default, which has the role Submit and is generated in the Secret <world>-token-default.
                     type: object
                     properties:
                       anonymous:
@@ -4253,7 +4253,7 @@ spec:
                   peers:
                     description: Nodes that may connect to the peer port, where they can read the whole world and submit actions.
                       Members admits only the validators in the membership directory, this World's own nodes, and allowedPeers.
-                      Defaults to Anyone.
+                      Defaults to Members.
                     type: string
                     maxLength: 32
                     enum: [Anyone, Members]
@@ -4659,7 +4659,7 @@ spec:
               message: 'port 8081 is the internal port of a World with TLS, tokens or a closed peer network: use another port,
                 such as 4001'
               fieldPath: .network.port
-            - rule: '!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == ''Members'') || (self.gateway.access.anonymous
+            - rule: '!has(self.gateway.access) || !has(self.network.peers) || self.network.peers == ''Members'' || (self.gateway.access.anonymous
                 != ''Player'' && !has(self.gateway.access.players) && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t,
                 t.role == ''Player'')))'
               message: 'the role Player requires spec.network.peers: Members, because any other node could read the whole

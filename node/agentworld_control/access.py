@@ -1,4 +1,4 @@
-"""Plan the access policy of a protected world from its manifest and its Secrets. The functions here are pure.
+"""Plan the access policy of a world from its manifest and its Secrets. The functions here are pure.
 
 The plan fails closed. A token whose Secret is missing or malformed is left out and reported, and the other edits still
 apply, so that a mistake in one entry never delays the revocation of another. An unusable certificate is reported, and
@@ -131,27 +131,26 @@ class AccessPlan:
 def referenced_secrets(spec: WorldSpec) -> list[str]:
     """Return the names of the user's Secrets that hold the certificate and tokens."""
     tls, access = spec.gateway.tls, spec.gateway.access
-    names = {token.secret_ref.name for token in (access.tokens if access else ()) if token.secret_ref}
+    names = {token.secret_ref.name for token in access.tokens if token.secret_ref}
     return sorted({*names, tls.secret_ref.name} if tls and tls.secret_ref else names)
 
 
 def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[int], bytes]) -> AccessPlan:
-    """Plan the policy and the token Secrets. A World that is no longer protected gets a policy that admits everyone."""
+    """Plan the policy and the token Secrets."""
     spec, access = inputs.spec, inputs.spec.gateway.access
-    token_specs = access.tokens if access else ()
     tls = _plan_tls(inputs, now_ms=now_ms)
     entries = {GATEWAY_KEY: inputs.gateway_url.encode(), CA_KEY: tls.bundle}
     connection = {key: value for key, value in entries.items() if value and inputs.gateway_url}
     tokens = tuple(
         _plan_token(token, inputs, connection=connection, now_ms=now_ms, random_bytes=random_bytes)
-        for token in token_specs
+        for token in access.tokens
     )
     grants, duplicates = _remove_duplicates([grant for token in tokens for grant in token.grants])
     was_closed = inputs.previous is not None and inputs.previous.peers == "Members"
     is_closed = spec.network.peers == "Members" and (inputs.may_close_peers or was_closed)
     policy = AccessPolicy(
         internal_key=inputs.internal_key,
-        clients=ClientRules(anonymous=access.anonymous, tokens=grants) if access else None,
+        clients=ClientRules(anonymous=access.anonymous, tokens=grants),
         players=_plan_players(inputs),
         revocations=None if inputs.revocations == NO_REVOCATIONS else inputs.revocations,
         tls=tls.certificate,
@@ -300,7 +299,7 @@ def _plan_tls(inputs: AccessInputs, *, now_ms: int) -> TlsPlan:
 
 def _token_bundles(inputs: AccessInputs) -> list[bytes]:
     """Return the bundle in the Secret of each generated token that the World lists."""
-    tokens = inputs.spec.gateway.access.tokens if inputs.spec.gateway.access else ()
+    tokens = inputs.spec.gateway.access.tokens
     return [inputs.generated.get(token.name, {}).get(CA_KEY, b"") for token in tokens if token.secret_ref is None]
 
 

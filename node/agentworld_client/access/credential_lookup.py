@@ -1,8 +1,8 @@
 """The choice of the token and the CA for each request of a client.
 
 The token and the CA are chosen separately. Each comes from the first of these that has one: the client's arguments, a
-link with a token, ``register_credentials``, and the environment. A client that is given ``credentials`` uses nothing
-else. The token of the environment goes only to the addresses that ``token_scope`` allows.
+link with a token, ``register_credentials``, the environment, and the user's own local world at that address. A client
+that is given ``credentials`` uses nothing else. The token of the environment goes only to the addresses that ``token_scope`` allows.
 
 Token and CA files are read again while the client runs, because Kubernetes updates a mounted Secret in place.
 """
@@ -23,6 +23,7 @@ from urllib.parse import urlsplit
 
 from agentworld_client.access.credentials import Credentials, find_credentials, find_replacement
 from agentworld_client.access.links import named_audiences, names_audience, split_link
+from agentworld_client.access.own_worlds import OwnFiles, find_own_files
 from agentworld_client.access.token_scope import environment_gateway, is_gateway, token_gateway
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
@@ -133,6 +134,19 @@ def _watch(path: Path | str, parse: Callable[[bytes, str], str], field: str) -> 
     return CredentialFile(Path(os.path.expanduser(path)), parse, field=field, now=time.monotonic())
 
 
+def _own_files(url: str) -> OwnFiles:
+    return _find_own_files(url, int(time.monotonic() / RELOAD_SECONDS))
+
+
+@functools.lru_cache(maxsize=64)
+def _find_own_files(url: str, _interval: int) -> OwnFiles:
+    return find_own_files(url)
+
+
+def _own_file(path: Path | None, parse: Callable[[bytes, str], str]) -> CredentialFile | None:
+    return None if path is None else _watch(path, parse, "the local world")
+
+
 def _environment_token() -> str | CredentialFile:
     """Return the token of the environment, the file that holds it, or an empty string."""
     if text := os.environ.get(TOKEN_VARIABLE, "").strip():
@@ -224,7 +238,7 @@ class CredentialLookup:
         registered, now = find_credentials(url), time.monotonic()
         tls, ca_file = registered.tls, self._ca_file
         if ca_file is None and tls is None and url.lower().startswith("https:"):
-            ca_file = self._environment_ca_file
+            ca_file = self._environment_ca_file or _own_file(_own_files(url).ca, parse_ca_bundle)
         if ca_file is not None:
             tls = create_tls_context(ca_file.content(now))
         source = self._token_source(url)
@@ -261,11 +275,11 @@ class CredentialLookup:
         # another world, so the host of a link must not receive it.
         if has_password(url):
             return ""
-        if url in self._foreign_urls:
-            return find_credentials(url).token
-        if is_share_link(url):
+        is_foreign = url in self._foreign_urls
+        if is_share_link(url) and not is_foreign:
             return self._environment_token if named_audiences(url) else ""
-        return find_credentials(url).token or self._environment_token
+        given = find_credentials(url).token or ("" if is_foreign else self._environment_token)
+        return given or _own_file(_own_files(url).token, _parse_token_file) or ""
 
     @functools.cached_property
     def _environment_token(self) -> str | CredentialFile:

@@ -95,9 +95,7 @@ def check_modules(spec: WorldSpec, statuses: Mapping[str, NodeStatus], before: S
 def _describe_exposed_secrets(spec: WorldSpec, modules: Iterable[ActiveModule]) -> str:
     """Return a message if anyone can read the views' states or the private tables, or else an empty string."""
     access = spec.gateway.access
-    if access is None:
-        reader, remedy = "every client", "Set spec.gateway.access, and give players tokens with the role Player"
-    elif Role(access.anonymous).includes(Role.READ):
+    if Role(access.anonymous).includes(Role.READ):
         reader, remedy = "every client", "Set spec.gateway.access.anonymous to None or Player"
     elif spec.network.peers != "Members":
         reader, remedy = "every node that connects to a peer port", "Set spec.network.peers to Members"

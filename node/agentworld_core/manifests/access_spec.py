@@ -265,3 +265,7 @@ class AccessSpec:
     def has_players(self) -> bool:
         """Whether any client has the role Player."""
         return self.players is not None or "Player" in (self.anonymous, *(token.role for token in self.tokens))
+
+
+DEFAULT_ACCESS = AccessSpec(tokens=(TokenSpec(name="default", role="Submit"),))
+"""The clients of a World without ``spec.gateway.access``."""

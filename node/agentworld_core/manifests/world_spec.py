@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_peer_id
-from agentworld_core.manifests.access_spec import INTERNAL_PORT, AccessSpec, PlayersSpec, TlsSpec
+from agentworld_core.manifests.access_spec import DEFAULT_ACCESS, INTERNAL_PORT, AccessSpec, PlayersSpec, TlsSpec
 from agentworld_core.manifests.backup_spec import BackupSpec
 from agentworld_core.manifests.delivery_spec import RedeliverySpec, RevocationSpec, SecretEntry, SecretName
 from agentworld_core.manifests.exposure_spec import (
@@ -489,9 +489,9 @@ class GatewaySpec(FollowerSpec):
     #: Serve HTTPS instead of plain HTTP on gateways and observers. While there is no usable certificate, they accept no
     #: client connections. Defaults to {} if their Service has the type NodePort or LoadBalancer.
     tls: TlsSpec | None = None
-    #: Require bearer tokens on gateways and observers. Probes, metrics, peers, the audit log and the control routes
-    #: then move to the internal port. If omitted, every client may use every route.
-    access: AccessSpec | None = None
+    #: Clients of gateways and observers, and their roles. If omitted, clients need the token named default, which has
+    #: the role Submit and is generated in the Secret <world>-token-default.
+    access: Annotated[AccessSpec, NoServerDefault()] = DEFAULT_ACCESS
     #: Create the Ingress <world>-gateway, which routes a host name to the gateways.
     ingress: IngressSpec | None = None
     #: Create the HTTPRoute <world>-gateway, which attaches the gateways to a Gateway of the Kubernetes Gateway API.
@@ -501,7 +501,7 @@ class GatewaySpec(FollowerSpec):
     @property
     def players(self) -> PlayersSpec | None:
         """The settings of player tokens, or None if the World accepts none."""
-        return self.access.players if self.access else None
+        return self.access.players
 
     @property
     def issuer_urls(self) -> list[str]:
@@ -545,8 +545,8 @@ class NetworkSpec:
     #: change takes effect without a restart.
     libp2p: bool | None = None
     #: Nodes that may connect to the peer port, where they can read the whole world and submit actions. Members admits
-    #: only the validators in the membership directory, this World's own nodes, and allowedPeers. Defaults to Anyone.
-    peers: Annotated[str, choice("Anyone", "Members"), NoServerDefault()] = "Anyone"
+    #: only the validators in the membership directory, this World's own nodes, and allowedPeers. Defaults to Members.
+    peers: Annotated[str, choice("Anyone", "Members"), NoServerDefault()] = "Members"
     #: Peer ids of further nodes that may connect if peers is Members, such as external observers or a joining party.
     allowed_peers: Annotated[tuple[str, ...], unique_strings(_peer_id, 256), NoServerDefault()] = ()
 
@@ -663,7 +663,7 @@ class WorldSpec:
             ".network.port",
         ),
         Rule(
-            "!has(self.gateway.access) || (has(self.network.peers) && self.network.peers == 'Members')"
+            "!has(self.gateway.access) || !has(self.network.peers) || self.network.peers == 'Members'"
             " || (self.gateway.access.anonymous != 'Player' && !has(self.gateway.access.players)"
             " && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t, t.role == 'Player')))",
             "the role Player requires spec.network.peers: Members, because any other node could read the whole world",
@@ -780,7 +780,7 @@ class WorldSpec:
             message = "is the internal port of a World with TLS, tokens or a closed peer network"
             remedy = "use another port, such as 4001"
             raise InvalidField(message, field="network.port", value=INTERNAL_PORT, remedy=remedy)
-        if self.gateway.access is not None and self.gateway.access.has_players and self.network.peers != "Members":
+        if self.gateway.access.has_players and self.network.peers != "Members":
             message = "lets any node read the whole world, which defeats the role Player in spec.gateway.access"
             raise InvalidField(message, field="network.peers", value=self.network.peers, remedy="set it to Members")
         for name, followers in (("gateway", self.gateway), ("observers", self.observers)):
@@ -792,8 +792,8 @@ class WorldSpec:
 
     @property
     def is_protected(self) -> bool:
-        """Whether the world uses TLS, access control or a closed peer network. Its nodes then need an access file."""
-        return self.gateway.tls is not None or self.gateway.access is not None or self.network.peers == "Members"
+        """Always true. TO DELETE with its last use."""
+        return True
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:
