@@ -20,12 +20,14 @@ from typing import Any
 import yaml
 
 from agentworld_client import keys
+from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
+from agentworld_core.access import ACCESS_FILE
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
 from agentworld_supervisor.client import ControlClient
-from agentworld_supervisor.endpoints import find_endpoint
+from agentworld_supervisor.endpoints import ACCESS_DIR, find_endpoint
 from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.lockfile import find_supervisor
 from agentworld_supervisor.processes import start_time
@@ -207,11 +209,41 @@ class LocalWorld:
 
     # The nodes
 
+    @property
+    def token_file(self) -> Path:
+        """The file with the default token. A World that lists its own tokens has none."""
+        return self.data / DEFAULT_TOKEN_FILE
+
+    @property
+    def token(self) -> str:
+        return self.token_file.read_text().strip()
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of a raw request with the default token."""
+        return {"Authorization": f"Bearer {self.token}"}
+
+    def port(self, node_id: str = "aurora-0") -> int:
+        """Return the client port of a node."""
+        return int(json.loads((self.data / "nodes" / node_id / "config.json").read_text())["http_port"])
+
+    def url(self, node_id: str = "aurora-0") -> str:
+        """Return the address at which clients reach a node of a world without TLS."""
+        return f"http://127.0.0.1:{self.port(node_id)}"
+
     def client(self, node_id: str = "aurora-0", *, patience: float = SECONDS) -> GatewayClient:
-        """Return a client of one node's HTTP API, with the rights of the world's owner."""
-        config = json.loads((self.data / "nodes" / node_id / "config.json").read_text())
-        endpoint = find_endpoint(self.data, node_id, client_port=config["http_port"])
+        """Return a client of one node with the default token, or the ``owner`` if the World sets access or TLS."""
+        if not self.token_file.exists() or self._has_tls():
+            return self.owner(node_id, patience=patience)
+        return GatewayClient(self.url(node_id), patience=patience, token=self.token)
+
+    def owner(self, node_id: str = "aurora-0", *, patience: float = SECONDS) -> GatewayClient:
+        """Return a client of one node's internal port, which may use every route."""
+        endpoint = find_endpoint(self.data, node_id, client_port=self.port(node_id))
         return GatewayClient(endpoint.url, patience=patience, credentials=endpoint.credentials)
+
+    def _has_tls(self) -> bool:
+        return json.loads((self.data / ACCESS_DIR / ACCESS_FILE).read_text()).get("tls") is not None
 
     def validators(self) -> list[str]:
         """Return the ids of all validators that have a node directory."""
