@@ -93,6 +93,12 @@ def _describe_token(token: TokenPlan) -> dict[str, Any]:
     return row
 
 
+def describe_open_nodes(revisions: Revisions) -> list[str]:
+    """Return a message that names the nodes which were started without an access file, if there are any."""
+    names = sorted(name for name, revision in revisions.items() if revision == "")
+    return [f"{listing(names)} must restart, and until then every client and peer is admitted there"] if names else []
+
+
 def _check_applied(
     spec: WorldSpec,
     plan: AccessPlan,
@@ -100,12 +106,9 @@ def _check_applied(
     issuer_problems: Mapping[str, str],
 ) -> Condition:
     kind = reasons.ACCESS_APPLIED
-    unprotected = sorted(name for name, revision in revisions.items() if revision == "")
     behind = sorted(name for name, revision in revisions.items() if revision and revision != plan.policy.revision)
     silent = sorted(name for name, revision in revisions.items() if revision is None)
-    waits = []
-    if unprotected:
-        waits.append(f"{listing(unprotected)} must restart, and until then every client is admitted there")
+    waits = describe_open_nodes(revisions)
     if behind:
         waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
     if plan.policy.peers != spec.network.peers:

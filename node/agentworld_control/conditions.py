@@ -83,8 +83,7 @@ FIELDS_EFFECTIVE = "FieldsEffective"
 #: Kubernetes node or zone would stop the world.
 FAULT_TOLERANT = "FaultTolerant"
 
-#: World (True): Every running node enforces the current certificate, tokens and peer settings. The condition exists
-#: only with `spec.gateway.tls`, `spec.gateway.access` or `spec.network.peers: Members`.
+#: World (True): Every running node enforces the current certificate, tokens and peer settings.
 ACCESS_APPLIED = "AccessApplied"
 
 #: World (True): The world has the limits in `spec.governance.fuelLimit` and `spec.governance.maxStateBytes`. The
@@ -95,7 +94,7 @@ LIMITS_APPLIED = "LimitsApplied"
 #: that field.
 CERTIFICATE_VALID = "CertificateValid"
 
-#: World (False): Gateways or observers are reachable from outside the cluster without TLS or without access control.
+#: World (False): The world is reachable from outside the cluster without TLS, or in a way that bypasses its tokens.
 #: This is only a warning, and the condition is absent otherwise.
 EXPOSED_UNPROTECTED = "ExposedUnprotected"
 
@@ -109,7 +108,8 @@ RULES_FAILING = "RulesFailing"
 #: World (False): The rules keep secrets, but anyone can read them. This is only a warning, and the condition is absent
 #: otherwise.
 #: Reason: An active module has a view or a private table, and a client without a token or any peer can read the world.
-#: Action: Give players only the role `Player`. See docs/guides/private-state.md.
+#: Action: Give players only the role `Player`, and remove `spec.network.peers: Anyone`. See
+#: docs/guides/private-state.md.
 #: Event: Warning.
 SECRETS_EXPOSED = "SecretsExposed"
 
@@ -627,8 +627,9 @@ CERTIFICATE_EXPIRED = "Expired"
 #: Event: Warning.
 CERTIFICATE_EXPIRING_SOON = "ExpiringSoon"
 
-#: Everyone who reaches the exposed address can read the world and submit actions.
-#: Action: Set `spec.gateway.access`. To admit everyone on purpose, set its field `anonymous`.
+#: Clients need a token to submit actions, but an exposed peer port admits every node, or an exposed pod was started
+#: without the access policy.
+#: Action: Remove `spec.network.peers: Anyone`, or let the pods that the message names restart.
 #: Event: Warning.
 NO_ACCESS_CONTROL = "NoAccessControl"
 

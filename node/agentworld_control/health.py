@@ -43,7 +43,7 @@ _OPTIONAL_HEALTHY_STATUS = {
     reasons.RULES_FAILING: FALSE,
     reasons.SECRETS_EXPOSED: FALSE,
 }
-"""The healthy status of the condition types that only some Worlds have, such as protected or exposed ones."""
+"""The healthy status of the condition types that a status may lack, such as the warnings."""
 
 
 _WARNING_REASONS = (

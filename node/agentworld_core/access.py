@@ -1,11 +1,11 @@
-"""The access policy of a protected world, and the decision whether a client may use a route.
+"""The access policy of a world, and the decision whether a client may use a route.
 
-A world is *protected* if its World sets ``gateway.tls``, ``gateway.access`` or ``network.peers: Members``. The control
-plane then writes an ``AccessPolicy`` into one file, which every node reloads while it runs. A single file changes
-atomically, so a node never sees a new certificate with an old private key. The file holds only the digests of tokens.
+The control plane writes an ``AccessPolicy`` into one file, which every node reloads while it runs. A single file
+changes atomically, so a node never sees a new certificate with an old private key. The file holds only the digests of
+tokens.
 
-The nodes of a protected world have a second HTTP port, the *internal port*. It always uses TLS, and apart from probes
-and metrics it serves only clients that hold the world's ``InternalKey``.
+A node with an access file has a second HTTP port, the *internal port*. It always uses TLS, and apart from probes and
+metrics it serves only clients that hold the world's ``InternalKey``.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def token_digest(token: str) -> str:
 
 @dataclass(frozen=True)
 class InternalKey:
-    """The secret that the nodes of a protected world share with its control plane, as 64 hexadecimal digits."""
+    """The secret that the nodes of a world share with its control plane, as 64 hexadecimal digits."""
 
     secret: str = dataclasses.field(repr=False)
 

@@ -35,7 +35,7 @@ MAX_CLAIM_VALUES = 4096
 MAX_CLAIMS_BYTES = 192 * 1024
 """The size of the claims of all issuers as JSON. They are part of the access policy, which must fit into a Secret."""
 INTERNAL_PORT = 8081
-"""The number of the internal port in a pod."""
+"""The default number of a node's internal port."""
 
 _token_name = matching(
     "[a-z0-9]([-a-z0-9]*[a-z0-9])?",

@@ -345,9 +345,9 @@ class PlayersStatus:
 class AccessStatus:
     """The access policy that the nodes were given. The AccessApplied condition tells whether all of them enforce it."""
 
-    #: Role of clients without a token: None, Read, Submit or Player. Not set without spec.gateway.access.
+    #: Role of clients without a token: None, Read, Submit or Player.
     anonymous: Annotated[str, text(16)] = ""
-    #: Tokens of spec.gateway.access. Their values are only in their Secrets.
+    #: Tokens of spec.gateway.access, or the token default if that field is omitted. Their values are only in Secrets.
     tokens: Annotated[tuple[TokenStatus, ...], items(section(TokenStatus), 64, unique_by=["name"])] = ()
     players: PlayersStatus | None = None  #: Player tokens. Not set without spec.gateway.access.players.
     certificate: CertificateStatus | None = None  #: Certificate that is served. Not set without spec.gateway.tls.
@@ -370,9 +370,9 @@ class WorldStatus:
 
     observed_generation: Number = None  #: The metadata.generation of the resource that this status describes.
     #: Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
-    #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective. If they
-    #: apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing and
-    #: SecretsExposed.
+    #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant, FieldsEffective and
+    #: AccessApplied. If they apply, there are also CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing
+    #: and SecretsExposed.
     conditions: Conditions = ()
     #: Operations in progress that are expected to finish without intervention, each with its deadline.
     waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, unique_by=["id"])] = ()
@@ -423,8 +423,7 @@ class WorldStatus:
     storage: Storage | None = None
     #: Addresses at which clients reach the world. Not set if the world has no gateways.
     endpoints: Endpoints | None = None
-    #: Tokens, certificate and peer setting that the nodes were given. Not set unless the World sets spec.gateway.tls,
-    #: spec.gateway.access or spec.network.peers: Members.
+    #: Tokens, certificate and peer setting that the nodes were given.
     access: AccessStatus | None = None
 
 

@@ -449,7 +449,8 @@ class FollowerSpec:
     )
     #: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress controller or Gateway,
     #: if there is one. The operator and the World's own pods are always admitted, and an empty list admits only them.
-    #: If omitted, every client is admitted. Requires spec.network.networkPolicy.
+    #: If omitted, the World's namespace is admitted, or every client if a NodePort, a LoadBalancer, ingress or
+    #: httpRoute exposes these pods. Requires spec.network.networkPolicy.
     network_policy_peers: Annotated[
         NetworkPolicyPeers | None,
         network_policy_peers,
@@ -549,6 +550,11 @@ class NetworkSpec:
     peers: Annotated[str, choice("Anyone", "Members"), NoServerDefault()] = "Members"
     #: Peer ids of further nodes that may connect if peers is Members, such as external observers or a joining party.
     allowed_peers: Annotated[tuple[str, ...], unique_strings(_peer_id, 256), NoServerDefault()] = ()
+
+    @property
+    def internal_port(self) -> int:
+        """The number of the internal port in the World's pods, which gives way to the peer port."""
+        return INTERNAL_PORT + 1 if self.port == INTERNAL_PORT else INTERNAL_PORT
 
     def __post_init__(self) -> None:
         if self.port == 8080:
@@ -655,13 +661,6 @@ class WorldSpec:
     """The ``spec`` of a World, with defaults applied."""
 
     RULES: ClassVar = (
-        Rule(
-            f"self.network.port != {INTERNAL_PORT} || !(has(self.gateway.tls) || has(self.gateway.access)"
-            " || (has(self.network.peers) && self.network.peers == 'Members'))",
-            f"port {INTERNAL_PORT} is the internal port of a World with TLS, tokens or a closed peer network: use"
-            " another port, such as 4001",
-            ".network.port",
-        ),
         Rule(
             "!has(self.gateway.access) || !has(self.network.peers) || self.network.peers == 'Members'"
             " || (self.gateway.access.anonymous != 'Player' && !has(self.gateway.access.players)"
@@ -776,10 +775,6 @@ class WorldSpec:
         if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
             message = "a single party cannot roll back a shared world or replace its keys"
             raise InvalidField(message, field="restore", remedy="remove height and newKeys")
-        if self.is_protected and self.network.port == INTERNAL_PORT:
-            message = "is the internal port of a World with TLS, tokens or a closed peer network"
-            remedy = "use another port, such as 4001"
-            raise InvalidField(message, field="network.port", value=INTERNAL_PORT, remedy=remedy)
         if self.gateway.access.has_players and self.network.peers != "Members":
             message = "lets any node read the whole world, which defeats the role Player in spec.gateway.access"
             raise InvalidField(message, field="network.peers", value=self.network.peers, remedy="set it to Members")

@@ -1,8 +1,8 @@
-"""Build and read the Secrets of a protected World, and derive the warning for a World that is exposed unprotected."""
+"""Build and read the Secrets of a World's access policy, and derive the warning ExposedUnprotected."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import Condition, true
@@ -98,29 +98,31 @@ def read_ticket_entries(world: str, owned_secrets: Mapping[str, Object]) -> Mapp
     return data_of(select_access_secrets(owned_secrets).get(ticket_secret_name(world), {}))
 
 
-def exposure_findings(spec: WorldSpec) -> Iterator[Condition]:
-    """Yield ExposedUnprotected for each protection that a World lacks although it is exposed, the gravest first."""
+def exposure_findings(spec: WorldSpec, *, open_pods: Sequence[str]) -> Iterator[Condition]:
+    """Yield ExposedUnprotected for each way around the tokens of an exposed World, the gravest first.
+
+    ``open_pods`` names the pods that were created without an access file.
+    """
     gateway, kind = spec.gateway, reasons.EXPOSED_UNPROTECTED
-    services = [
-        f"spec.{field}.service"
-        for field, followers in (("gateway", gateway), ("observers", spec.observers))
-        if followers.replicas and followers.service.type != "ClusterIP"
-    ]
+    service = ["spec.gateway.service"] if gateway.replicas and gateway.service.type != "ClusterIP" else []
     ingress = ["spec.gateway.ingress"] if gateway.replicas and gateway.ingress else []
     route = ["spec.gateway.httpRoute"] if gateway.replicas and gateway.http_route else []
-    if gateway.access is None and (fields := [*services, *ingress, *route]):
-        lacks_tls = gateway.tls is None and bool(ingress or route)
-        remedy = "spec.gateway.access and spec.gateway.tls" if lacks_tls else "spec.gateway.access"
+    peer_services = []
+    if spec.observers.replicas and spec.observers.service.type != "ClusterIP":
+        peer_services.append("spec.observers.service")
+    if spec.join is not None and spec.join.service.type != "ClusterIP":
+        peer_services.append("spec.join.service")
+    needs_token = gateway.access.anonymous != "Submit"
+    if needs_token and open_pods and (fields := [*service, *ingress, *route, *peer_services]):
         message = (
-            f"the world is exposed by {listing(fields)} without access control, so everyone who reaches it can read it"
-            f" and submit actions. Set {remedy}"
+            f"the world is exposed by {listing(fields)}, and everyone can read it and submit actions at"
+            f" {listing(open_pods)}. Let these pods restart; see the condition Progressing"
         )
         yield true(kind, reasons.NO_ACCESS_CONTROL, message)
-    restricts_clients = gateway.access is not None and gateway.access.anonymous != "Submit"
-    if restricts_clients and "spec.observers.service" in services and spec.network.peers != "Members":
+    if needs_token and peer_services and spec.network.peers != "Members":
         message = (
-            "spec.observers.service exposes the peer port, where any node can read the world and submit actions without"
-            " a token. Set spec.network.peers to Members"
+            f"the peer port is exposed by {listing(peer_services)}, and any node can read the world and submit actions"
+            " there without a token. Set spec.network.peers to Members"
         )
         yield true(kind, reasons.NO_ACCESS_CONTROL, message)
     plain_ingress = [] if gateway.ingress and gateway.ingress.tls else ingress

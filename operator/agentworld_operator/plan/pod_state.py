@@ -17,7 +17,6 @@ from typing import Any
 from agentworld_client.access.credentials import Credentials
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
-from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources.objects import Object, is_deleting, name_of, uid_of
@@ -72,8 +71,8 @@ class PodState:
     """Whether one of the operator's containers cannot be pulled or keeps crashing, so the image may be at fault."""
     stranded_claim: str = ""
     """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
-    is_protected: bool = False
-    """Whether the pod has an access file and an internal port. During a rollout, only some pods of a World do."""
+    has_access_file: bool = False
+    """Whether the pod has an access file and an internal port. Only pods from before an upgrade may lack them."""
     credentials: Credentials | None = None
     """The credentials for the internal port, which ``KubernetesBackend`` adds."""
 
@@ -91,10 +90,10 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
     ip = status.get("podIP", "") if not is_deleting(pod) else ""
     conditions = {item.get("type"): item for item in status.get("conditions") or []}
     container, failing = main_status(pod), find_failing_container(pod)
-    port = INTERNAL_PORT if is_protected(pod) else HTTP_PORT
+    port = internal_port(pod) or HTTP_PORT
     return PodState(
         name=name_of(pod),
-        is_protected=is_protected(pod),
+        has_access_file=has_access_file(pod),
         uid=uid_of(pod),
         since_ms=_since_ms(pod["metadata"]),
         exists=not is_deleting(pod),
@@ -182,9 +181,14 @@ def describe_pull_secrets(pod: Mapping[str, Any]) -> str:
     return f". Its pull secrets ({listing(names)}) must exist in namespace {namespace}; the operator does not copy them"
 
 
-def is_protected(pod: Mapping[str, Any]) -> bool:
+def has_access_file(pod: Mapping[str, Any]) -> bool:
     """Return whether a pod or pod template runs a node with an access file and an internal port."""
-    return any(port.get("name") == INTERNAL_PORT_NAME for port in main_container(pod).get("ports") or [])
+    return internal_port(pod) is not None
+
+
+def internal_port(pod: Mapping[str, Any]) -> int | None:
+    """Return the internal port that a pod was created with, or None if it has none."""
+    return _find_port(pod, INTERNAL_PORT_NAME)
 
 
 RESTART_GRACE_MS = 180_000
@@ -200,8 +204,12 @@ def is_restarting(pod: PodState, *, now_ms: int) -> bool:
 
 def peer_port(pod: Mapping[str, Any]) -> int | None:
     """Return the peer-to-peer port that a pod was created with, or None if it has none."""
+    return _find_port(pod, "p2p")
+
+
+def _find_port(pod: Mapping[str, Any], name: str) -> int | None:
     ports = main_container(pod).get("ports") or []
-    return next((int(port["containerPort"]) for port in ports if port.get("name") == "p2p"), None)
+    return next((int(port["containerPort"]) for port in ports if port.get("name") == name), None)
 
 
 def is_rolling(deployment: Mapping[str, Any]) -> bool:

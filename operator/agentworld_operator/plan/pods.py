@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_core.access import ACCESS_FILE
-from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume
@@ -54,7 +53,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     world = topology.world.metadata
     template = topology.validator(node.name).spec
     meta = metadata(world, node.name, component="validator", validator=node.name)
-    meta["labels"] |= _protection_label(topology)
+    meta["labels"][objects.PROTECTED_LABEL] = "true"
     meta["annotations"] |= {TEMPLATE_HASH: template_hash(topology, node, image), NODE_ID: node.node_id}
     requests = sorted(requests_of(template.resources).items())
     meta["annotations"][REQUESTED_RESOURCES] = ",".join(f"{name}={amount}" for name, amount in requests)
@@ -67,7 +66,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         _secret_volume("sinks", objects.sinks_secret(world.name), optional=True),
         _TOKEN_VOLUME,
         TMP_VOLUME,
-        *_access_volumes(topology),
+        _access_volume(topology),
         *_with_prefix(template.volumes),
     ]
     mounts = [
@@ -133,7 +132,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
             {"name": DATA_VOLUME, "emptyDir": {}},
             *_config_volumes(world.name, file),
             TMP_VOLUME,
-            *_access_volumes(topology),
+            _access_volume(topology),
             *_with_prefix(template.volumes),
         ],
     }
@@ -147,7 +146,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     if inputs:
         restarted["agentworld.dev/inputs-hash"] = digest_of(inputs)
     pod_meta = {
-        "labels": {**meta["labels"], **_protection_label(topology)},
+        "labels": {**meta["labels"], objects.PROTECTED_LABEL: "true"},
         "annotations": {"agentworld.dev/config-hash": digest_of(config), **restarted},
     }
     pod = build_pod(world, template, image=image, metadata=pod_meta, spec=pod_spec)
@@ -169,16 +168,11 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     }
 
 
-def _protection_label(topology: Topology) -> dict[str, str]:
-    return {objects.PROTECTED_LABEL: "true"} if topology.world.spec.is_protected else {}
-
-
 def genesis_pod(topology: Topology, image: Image) -> Object:
     """Build the temporary observer pod that fetches the genesis of a shared world from ``spec.join.peers``.
 
-    In a protected World, it has the network identity of the first validator, which is not running yet. Parties with a
-    closed peer network can then list its peer id. It also enforces the access policy, because it follows the world for
-    as long as it runs.
+    It has the network identity of the first validator, which is not running yet, so that the other parties can admit
+    its peer id. It also enforces the access policy, because it follows the world for as long as it runs.
     """
     world, join = topology.world, topology.world.spec.join
     name, (template, _) = objects.genesis_pod(world.name), choose_template(world)
@@ -189,12 +183,11 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     container["terminationMessagePolicy"] = "FallbackToLogsOnError"
     # The observer answers only once it has the genesis, so the pod counts as not started until then.
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
-    container["startupProbe"] = _probe("/livez", period=2, failures=150, internal=world.spec.is_protected)
+    container["startupProbe"] = _probe("/livez", period=2, failures=150)
     container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
-    volumes: list[dict[str, Any]] = [TMP_VOLUME, *_access_volumes(topology)]
-    if world.spec.is_protected:
-        _protect(container)
-    if world.spec.is_protected and topology.members:
+    volumes: list[dict[str, Any]] = [TMP_VOLUME, _access_volume(topology)]
+    _add_access_file(topology, container)
+    if topology.members:
         container["args"].append(f"--identity-file={files.IDENTITY_DIR}/{files.IDENTITY_FILE}")
         container["volumeMounts"].append({"name": "identity", "mountPath": files.IDENTITY_DIR, "readOnly": True})
         volumes.append(_identity_volume(topology, topology.members[0]))
@@ -205,28 +198,36 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     return pod
 
 
-def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
+def template_hash(topology: Topology, node: NodePlan, image: Image, *, has_access_file: bool = True) -> str:
     """Return the hash that tells whether a validator's pod is outdated.
 
     It covers the image, the pod template, the node's configuration and restart requests. It omits the rest of the
-    pod, so that a new operator which builds pods differently does not restart every validator.
+    pod, so that a new operator which builds pods differently does not restart every validator. Without
+    ``has_access_file``, it is the hash of an open pod from before an upgrade.
     """
     validator = topology.validator(node.name)
     config = files.config_file(files.validator_config(topology, node))
-    return _hash(topology, image, validator.spec, config, validator.metadata)
+    return _hash(topology, image, validator.spec, config, validator.metadata, has_access_file=has_access_file)
 
 
-def follower_hash(topology: Topology, kind: str, image: Image) -> str:
+def follower_hash(topology: Topology, kind: str, image: Image, *, has_access_file: bool = True) -> str:
     """Return the hash that tells whether the pods of the gateways or observers (``kind``) are outdated.
 
     It covers the image, the pod template, the nodes' configuration and restart requests.
     """
     template = follower_spec(topology.world, kind).template
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
-    return _hash(topology, image, template, "".join(configs))
+    return _hash(topology, image, template, "".join(configs), has_access_file=has_access_file)
 
 
-def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, *other_metadata: Metadata) -> str:
+def _hash(
+    topology: Topology,
+    image: Image,
+    template: PodTemplate,
+    config: str,
+    *other_metadata: Metadata,
+    has_access_file: bool,
+) -> str:
     image_spec, all_annotations = (
         topology.world.spec.image,
         [item.annotations for item in (topology.world.metadata, *other_metadata)],
@@ -242,7 +243,7 @@ def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, 
             *restarts,
             *variable_revisions(topology, template),
             # The content of the access file is left out, because nodes reload it.
-            *(["protected"] if topology.world.spec.is_protected else []),
+            *(["protected"] if has_access_file else []),
         ]
     )
 
@@ -257,7 +258,6 @@ def _node_container(
 ) -> dict[str, Any]:
     args = ["node", "--config", f"{files.CONFIG_DIR}/{config}"]
     ports = {"p2p": topology.world.spec.network.port, "http": files.HTTP_PORT}
-    internal = topology.world.spec.is_protected
     container = {
         **_container(template, NODE_CONTAINER, args),
         "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in ports.items()],
@@ -265,21 +265,20 @@ def _node_container(
         "terminationMessagePolicy": "FallbackToLogsOnError",
         # Python's imports are slow on a busy machine. Once a node is loading its data, it answers /livez, however long
         # the loading takes.
-        "startupProbe": _probe("/livez", period=2, failures=150, internal=internal),
-        "livenessProbe": _probe("/livez", period=10, failures=6, internal=internal),
-        "readinessProbe": _probe("/readyz", period=3, failures=3, internal=internal),
+        "startupProbe": _probe("/livez", period=2, failures=150),
+        "livenessProbe": _probe("/livez", period=10, failures=6),
+        "readinessProbe": _probe("/readyz", period=3, failures=3),
         "volumeMounts": [*mounts, *_with_prefix(template.volume_mounts)],
     }
-    if internal:
-        _protect(container)
+    _add_access_file(topology, container)
     return container
 
 
-def _protect(container: dict[str, Any]) -> None:
+def _add_access_file(topology: Topology, container: dict[str, Any]) -> None:
     """Add the access file and the internal port to the container of a node."""
-    access_file = f"{files.ACCESS_DIR}/{ACCESS_FILE}"
-    container["args"] += ["--access-file", access_file, "--internal-port", str(INTERNAL_PORT)]
-    container["ports"].append({"name": INTERNAL_PORT_NAME, "containerPort": INTERNAL_PORT, "protocol": "TCP"})
+    access_file, port = f"{files.ACCESS_DIR}/{ACCESS_FILE}", topology.world.spec.network.internal_port
+    container["args"] += ["--access-file", access_file, "--internal-port", str(port)]
+    container["ports"].append({"name": INTERNAL_PORT_NAME, "containerPort": port, "protocol": "TCP"})
     container["volumeMounts"].append({"name": "access", "mountPath": files.ACCESS_DIR, "readOnly": True})
 
 
@@ -311,9 +310,8 @@ def _config_volumes(world: str, config: str) -> list[dict[str, Any]]:
     ]
 
 
-def _access_volumes(topology: Topology) -> list[dict[str, Any]]:
-    world = topology.world
-    return [_secret_volume("access", objects.access_secret(world.name))] if world.spec.is_protected else []
+def _access_volume(topology: Topology) -> dict[str, Any]:
+    return _secret_volume("access", objects.access_secret(topology.world.name))
 
 
 def _secret_volume(
@@ -327,10 +325,9 @@ def _secret_volume(
     return {"name": volume, "secret": source}
 
 
-def _probe(path: str, *, period: int, failures: int, internal: bool = False) -> dict[str, Any]:
-    port, scheme = (INTERNAL_PORT_NAME, "HTTPS") if internal else ("http", "HTTP")
+def _probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
     return {
-        "httpGet": {"path": path, "port": port, "scheme": scheme},
+        "httpGet": {"path": path, "port": INTERNAL_PORT_NAME, "scheme": "HTTPS"},
         "periodSeconds": period,
         "timeoutSeconds": 5,
         "failureThreshold": failures,

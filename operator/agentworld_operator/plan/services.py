@@ -6,9 +6,8 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeGuard
 
-from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.manifests.pod_template import PodTemplate
-from agentworld_core.manifests.world_spec import ObserverServiceSpec, ServiceSpec
+from agentworld_core.manifests.world_spec import FollowerSpec, GatewaySpec, ObserverServiceSpec, ServiceSpec
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import host_port
@@ -225,22 +224,21 @@ def network_policies(
     sinks: Sequence[Mapping[str, Any]] = (),
     issuer: Iterable[Mapping[str, Any]] = (),
     peer_ports: Iterable[int] = (),
+    internal_ports: Iterable[int] = (),
     remote_addresses: Iterable[str] = (),
-    has_protected_pods: bool = False,
 ) -> list[Object]:
     """Build the NetworkPolicies for the validators and followers, or none if ``spec.network.networkPolicy`` is false.
 
-    A World's nodes may connect to each other, and the operator may reach every node. The clients in
-    ``networkPolicyPeers``, or by default all clients, may reach the HTTP port of gateways and observers. If the
-    observers' Service is exposed outside the cluster, their peer port is open too.
+    A World's nodes may connect to each other, and the operator may reach every node. ``_client_peers`` has the
+    clients that may reach the HTTP port of gateways and observers. If the observers' Service is exposed outside the
+    cluster, their peer port is open too.
 
     - ``api_server_to``: the NetworkPolicy peers that match the API server, if they are known;
     - ``readers``: further NetworkPolicy peers that may reach every node, to scrape metrics;
     - ``sinks``: the egress rules for alert sinks and object stores;
     - ``issuer``: the egress rules for the issuer of the players' tokens, which all nodes get;
-    - ``peer_ports``: the peer ports of existing pods, which stay open beside a changed port;
-    - ``remote_addresses``: the addresses of other parties' validators;
-    - ``has_protected_pods``: whether a pod still has an internal port, which then stays open until it is replaced.
+    - ``peer_ports`` and ``internal_ports``: the ports of existing pods, which stay open beside a changed port;
+    - ``remote_addresses``: the addresses of other parties' validators.
     """
     world = topology.world
     if not world.spec.network.network_policy:
@@ -252,12 +250,12 @@ def network_policies(
     egress += [dict(rule) for rule in issuer]
     api_server = [_api_server_rule(api_server_ports, api_server_to)] if _lease_names(topology) else []
     monitors = [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)]
-    has_internal_port = world.spec.is_protected or has_protected_pods
-    internal = [{"from": monitors, "ports": [_port(INTERNAL_PORT)]}] if has_internal_port else []
+    internal_numbers = sorted({world.spec.network.internal_port, *internal_ports})
+    internal = {"from": monitors, "ports": [_port(number) for number in internal_numbers]}
     ingress: list[Object] = [
         {"from": peers, "ports": [*p2p, _port(HTTP_PORT)]},
         {"from": monitors, "ports": [_port(HTTP_PORT)]},
-        *internal,
+        internal,
     ]
     if any(node.address for node in topology.nodes):
         # Other parties may connect from any address, and a load balancer may hide their source address.
@@ -268,15 +266,29 @@ def network_policies(
         followers = follower_spec(world, kind)
         peer_rule = {"ports": p2p} if _opens_peer_port(followers.service) else {"from": peers, "ports": p2p}
         client_rule: Object = {"ports": [_port(HTTP_PORT)]}
-        if followers.network_policy_peers is not None:
+        if (clients := _client_peers(followers)) is not None:
             # A pod without an internal port is polled and scraped on this port. The list is also never empty, which
             # would admit everyone.
-            client_rule["from"] = [*peers, *monitors, *(dict(peer) for peer in followers.network_policy_peers)]
-        ingress = [peer_rule, client_rule, *internal]
+            client_rule["from"] = [*peers, *monitors, *clients]
+        ingress = [peer_rule, client_rule, internal]
         policies.append(
             _policy(topology, objects.follower_name(world.name, kind), kind, ingress=ingress, egress=egress)
         )
     return policies
+
+
+def _client_peers(followers: FollowerSpec) -> list[Object] | None:
+    """Return the NetworkPolicy peers that match the clients of gateways or observers, or None for every source.
+
+    Policies add up, so a rule for every source would defeat a policy with which the user isolates the namespace. Only
+    exposed pods need it, because the operator does not know where their load balancer or proxy connects from.
+    """
+    if followers.network_policy_peers is not None:
+        return [dict(peer) for peer in followers.network_policy_peers]
+    has_route = isinstance(followers, GatewaySpec) and bool(followers.ingress or followers.http_route)
+    if has_route or followers.service.type != "ClusterIP":
+        return None
+    return [{"podSelector": {}}]  # all pods of the policy's namespace
 
 
 def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object]:
@@ -284,8 +296,7 @@ def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object
     world, join = topology.world, topology.world.spec.join
     if join is None or not world.spec.network.network_policy:
         return []
-    port = INTERNAL_PORT if world.spec.is_protected else HTTP_PORT
-    ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(port)]}]
+    ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(world.spec.network.internal_port)]}]
     egress = [_dns_rule(), *_party_egress_rules(join.peers, own_port=world.spec.network.port)]
     return [_policy(topology, objects.genesis_pod(world.name), "genesis", ingress=ingress, egress=egress)]
 

@@ -1,4 +1,4 @@
-"""Write the access policy, the token Secrets and the CA of a protected World, and get them to its nodes quickly.
+"""Write the access policy, the token Secrets and the CA of a World, and get them to its nodes quickly.
 
 ``agentworld_control.access`` makes the decisions. A reconcile applies them twice. ``update_access_early`` runs before
 the validation of the other manifests and before any node is polled, so that a revocation waits for neither.
@@ -24,7 +24,7 @@ from agentworld_client.nodes.status import NodeStatus
 from agentworld_control import conditions as reasons
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access, referenced_secrets
 from agentworld_control.access_certificate import CertificateInputs, authority_secret_name, bundle_config_name
-from agentworld_control.access_status import access_conditions, access_status
+from agentworld_control.access_status import access_conditions, access_status, describe_open_nodes
 from agentworld_control.access_tokens import CA_KEY, SecretData, token_secret_name
 from agentworld_control.conditions import Condition, false
 from agentworld_control.tickets import TicketKey, ticket_secret_name
@@ -37,7 +37,7 @@ from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.plan import access, tls
-from agentworld_operator.plan.pod_state import is_protected, read_pod_state
+from agentworld_operator.plan.pod_state import has_access_file
 from agentworld_operator.plan.routes import serves_generated_certificate
 from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
@@ -65,7 +65,7 @@ Referenced = Mapping[Reference, Object | None]
 
 @dataclass(frozen=True, kw_only=True)
 class AccessResult:
-    """The conditions and ``status.access`` of a World, which are empty unless it is protected."""
+    """The conditions and ``status.access`` of a World."""
 
     conditions: tuple[Condition, ...] = ()
     status: Mapping[str, Any] = dataclasses.field(default_factory=dict)
@@ -90,7 +90,7 @@ def _read_ca_bundle(world: World, referenced: Referenced) -> str:
 
 
 def parse_access_settings(raw_world: Object) -> World | None:
-    """Return a World with only the access settings of an invalid manifest, or None unless they are valid and protect.
+    """Return a World with only the access settings of an invalid manifest, or None if they are invalid too.
 
     A mistake in another field must not keep a token from being revoked.
     """
@@ -102,7 +102,7 @@ def parse_access_settings(raw_world: Object) -> World | None:
         world = parse_manifest({**raw_world, "spec": reduced})
     except InvalidManifest:
         return None
-    return world if isinstance(world, World) and world.spec.is_protected else None
+    return world if isinstance(world, World) else None
 
 
 async def update_access_early(
@@ -124,23 +124,15 @@ async def update_access_early(
 async def reconcile_access(
     scope: WorldScope, referenced: Referenced, reports: NodeReports, *, acting: bool
 ) -> AccessResult:
-    """Write the Secrets of a protected World and report on them. Delete them once no pod needs them any more."""
+    """Write the policy and the Secrets of a World, and report on them."""
     applier, world = scope.applier, scope.world
     may_write = acting or (_has_policy(applier, world) and not world.spec.paused)
-    if not world.spec.is_protected and not any(map(is_protected, _pods_and_templates(applier))):
-        if may_write:
-            leftovers = [*_generated_secrets(applier).values(), *_access_secrets(applier).values()]
-            for leftover in (*leftovers, *_authority_objects(applier, world).values()):
-                await applier.delete(leftover)
-        return AccessResult()
     revisions = _revisions_of(scope, reports)
     writer = _AccessWriter(
         scope.context, applier, world, referenced, revisions=revisions, may_close_peers=_may_close_peers(scope)
     )
     plan = await writer.write(reports.statuses.values()) if may_write else writer.plan(is_read_only=True)
     due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
-    if not world.spec.is_protected:
-        return AccessResult(due_ms=tuple(due_ms))
     issuer_problems = {name: status.issuer_problem for name, status in reports.statuses.items()}
     applied, *others = access_conditions(
         world.spec, plan, revisions, now_ms=scope.now_ms, issuer_problems=issuer_problems
@@ -153,18 +145,19 @@ async def reconcile_access(
         applied = dataclasses.replace(applied, message=f"{applied.message}. This cluster's issuer is {cluster_issuer}")
     status = access_status(world.spec, plan)
     if plan.policy != access.read_policy(world.name, applier.owned("Secret")):
-        applied, status = _explain_unwritten(world), scope.stored_status.get("access") or {}
+        applied, status = _explain_unwritten(world, revisions), scope.stored_status.get("access") or {}
     if plan.due_ms is not None:
         due_ms.append(plan.due_ms)
     return AccessResult(conditions=(applied, *others), status=status, due_ms=tuple(due_ms))
 
 
-def _explain_unwritten(world: World) -> Condition:
-    summary = "the latest certificate, tokens and revocations are not applied"
-    if world.spec.paused:
-        return false(reasons.ACCESS_APPLIED, reasons.PAUSED, f"{summary} until spec.paused is set to false")
-    message = f"{summary}, because Secret {objects.access_secret(world.name)} is not written; see the other conditions"
-    return false(reasons.ACCESS_APPLIED, reasons.ACCESS_PENDING, message)
+def _explain_unwritten(world: World, revisions: Revisions) -> Condition:
+    reason, cause = reasons.PAUSED, " until spec.paused is set to false"
+    if not world.spec.paused:
+        reason = reasons.ACCESS_PENDING
+        cause = f", because Secret {objects.access_secret(world.name)} is not written; see the other conditions"
+    message = f"the latest certificate, tokens and revocations are not applied{cause}"
+    return false(reasons.ACCESS_APPLIED, reason, "; ".join([message, *describe_open_nodes(revisions)]))
 
 
 def _access_secrets(applier: Applier) -> dict[str, Object]:
@@ -210,12 +203,6 @@ def _templates(applier: Applier) -> list[Object]:
     return [deployment["spec"]["template"] for deployment in applier.owned("Deployment").values()]
 
 
-def _pods_and_templates(applier: Applier) -> list[Object]:
-    """Return the node pods that have not ended, and the templates from which Kubernetes may create more of them."""
-    pods = [pod for kind in ("validator", *FOLLOWERS) for pod in applier.pods_of(kind)]
-    return [*(pod for pod in pods if not read_pod_state(name_of(pod), pod).finished), *_templates(applier)]
-
-
 def _may_close_peers(scope: WorldScope) -> bool:
     """Return whether every node that is not a member has the internal key.
 
@@ -223,7 +210,7 @@ def _may_close_peers(scope: WorldScope) -> bool:
     """
     voters = [name for name, node in scope.validators.items() if node.votes]
     pods = [pod for name, pod in scope.backend.pods.items() if name not in voters and not pod.finished]
-    return all(pod.is_protected for pod in pods) and all(map(is_protected, _templates(scope.applier)))
+    return all(pod.has_access_file for pod in pods) and all(map(has_access_file, _templates(scope.applier)))
 
 
 def _revisions_of(scope: WorldScope, reports: NodeReports) -> dict[str, str | None]:
@@ -232,7 +219,7 @@ def _revisions_of(scope: WorldScope, reports: NodeReports) -> dict[str, str | No
     for name, pod in scope.backend.pods.items():
         if pod.finished:
             continue
-        if not pod.is_protected:
+        if not pod.has_access_file:
             revisions[name] = ""
         elif name in reports.statuses:
             revisions[name] = reports.statuses[name].access_revision
@@ -477,8 +464,8 @@ class _AccessWriter:
         if has_labels and objects.belongs_to(other, self._world.metadata.uid):
             raise Conflict(f"Secret {name} was created after the list of Secrets was read", status=409)
         return (
-            f"Secret {name} exists, but was not generated for this token. Refer to it with secretRef, or give the token"
-            " another name"
+            f"Secret {name} exists, but was not generated for this token. In spec.gateway.access.tokens, refer to it"
+            " with secretRef, or give the token another name"
         )
 
 
@@ -492,7 +479,7 @@ async def _refresh_mounts(applier: Applier, world: World, revisions: Revisions, 
         return []
     requests, due_ms = [], []
     for pod in (pod for kind in (*FOLLOWERS, "validator") for pod in applier.pods_of(kind)):
-        if not is_protected(pod) or objects.is_deleting(pod):
+        if not has_access_file(pod) or objects.is_deleting(pod):
             continue
         match = re.fullmatch(rf"{policy.revision}\.(\d{{1,15}})\.(\d{{1,15}})", annotation(pod, ACCESS_REVISION))
         first_ms, last_ms = (int(match[1]), int(match[2])) if match else (now_ms, now_ms)

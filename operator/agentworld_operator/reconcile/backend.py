@@ -354,7 +354,7 @@ class KubernetesBackend:
 
         The node must prove that it belongs to this World, and have one of ``peer_ids`` unless there are none.
         """
-        if not pod.is_protected:
+        if not pod.has_access_file:
             return pod
         if not self._internal_key:
             return dataclasses.replace(pod, address="")  # the node cannot be checked until it has a new key

@@ -4,24 +4,26 @@ Kubernetes replaces their pods, so the operator only decides when a Deployment g
 
 - An edit of the World is applied immediately.
 - A new default image, which comes with a chart upgrade and affects all Worlds, waits for this World's rollout turn.
+  So does the access file of pods that were created without one.
 - A template that differs only because the operator's code has changed is applied with the next of these two changes.
   So is a new default pull secret, unless a pod cannot pull its image without it.
 
 While ``spec.updateStrategy`` holds rollouts, only a Deployment without a ready pod gets a new template. The
-same applies to the edit that protects a World, until its first certificate has been issued.
+same applies to a Deployment without an access file, until the first certificate has been issued.
 """
 
 from __future__ import annotations
 
 import enum
+from functools import partial
 
 from agentworld_operator.plan import services
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, release_gateway_count
-from agentworld_operator.plan.pod_base import Image, lacks_pull_secret
-from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_protected, is_rolling, replaces_in_place
+from agentworld_operator.plan.pod_base import lacks_pull_secret
+from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, has_access_file, is_rolling, replaces_in_place
 from agentworld_operator.plan.pods import follower_deployment, follower_hash
-from agentworld_operator.plan.requested import has_only_former_default_image
+from agentworld_operator.plan.requested import has_only_former_defaults
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
@@ -81,13 +83,10 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
         return desired, TemplateChange.NONE
 
     live_template, image = live["spec"]["template"], scope.context.settings.image
-
-    def matches(default: Image) -> bool:
-        return live_hash.partition(".")[0] == follower_hash(scope.topology, kind, default)
-
-    if matches(image):
+    spec_hash, compute_hash = live_hash.partition(".")[0], partial(follower_hash, scope.topology, kind)
+    if spec_hash == compute_hash(image):
         deferred, is_due = TemplateChange.NONE, False
-    elif has_only_former_default_image(live_template, default=image, matches=matches):
+    elif has_only_former_defaults(live_template, spec_hash, default=image, compute_hash=compute_hash):
         # A Deployment that is already rolling, perhaps to an image that does not exist, needs no turn.
         is_due = scope.context.turns.has(scope.qualified_name) or is_rolling(live)
         deferred = TemplateChange.IMAGE_DEFERRED
@@ -96,7 +95,7 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     is_due = is_due or any(lacks_pull_secret(pod, scope.world, image) for pod in scope.applier.pods_of(kind))
 
     has_ready_pods = bool((live.get("status") or {}).get("readyReplicas"))
-    is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not is_protected(live_template))
+    is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not has_access_file(live_template))
     if is_due and not (is_held and has_ready_pods):
         return desired, TemplateChange.APPLIED
     desired["spec"]["template"] = live_template

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 
 from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
@@ -25,7 +26,7 @@ from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, can_vote
 from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, phase_of, read_pod_state
 from agentworld_operator.plan.pods import template_hash
-from agentworld_operator.plan.requested import has_only_former_default_image
+from agentworld_operator.plan.requested import has_only_former_defaults
 from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange
@@ -239,15 +240,16 @@ class _Rollout:
     # Turns for a new default image
 
     def _only_image_changed(self, name: str) -> bool:
-        """Return whether a validator's pod is outdated only because the operator's default image has changed."""
+        """Return whether a validator's pod is outdated only by the default image, or by the lack of an access file."""
         scope = self._scope
         pod, node = scope.applier.get_owned("Pod", name), scope.validators[name]
         if pod is None:
             return False
-        return has_only_former_default_image(
+        return has_only_former_defaults(
             pod,
+            annotation(pod, TEMPLATE_HASH),
             default=scope.context.settings.image,
-            matches=lambda image: annotation(pod, TEMPLATE_HASH) == template_hash(scope.topology, node, image),
+            compute_hash=partial(template_hash, scope.topology, node),
         )
 
     def _take_turn(self, candidates: Sequence[RolloutNode]) -> str:
@@ -394,9 +396,8 @@ class _Rollout:
                 "is not replaced, because its pod could not be recreated while other objects use names that the World"
                 f" needs: {listing(foreign)}"
             )
-        world = self._scope.world
-        secret = objects.access_secret(world.name)
-        if world.spec.is_protected and self._scope.applier.get_owned("Secret", secret) is None:
+        secret = objects.access_secret(self._scope.world.name)
+        if self._scope.applier.get_owned("Secret", secret) is None:
             return f"is not replaced, because its next pod could not start without Secret {secret}"
         is_key_lost = node.key in self._membership.lost or f"Validator {node.name}" in self._unusable_keys
         if is_key_lost or node.name not in self._scope.backend.peer_ids:

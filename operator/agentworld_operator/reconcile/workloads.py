@@ -21,7 +21,7 @@ from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_base import lacks_pull_secret
-from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
+from agentworld_operator.plan.pod_state import claim_of, internal_port, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.readiness import is_follower_left_behind
 from agentworld_operator.plan.restarts import RESTART_REQUESTS, encode_restart_requests
@@ -198,7 +198,7 @@ def _network_policies(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -
         sinks=sinks.egress,
         issuer=sinks.issuer_egress,
         peer_ports=_peer_ports(scope).values(),
-        has_protected_pods=any(objects.label(pod, objects.PROTECTED_LABEL) for pod in pods.values()),
+        internal_ports=filter(None, map(internal_port, pods.values())),
         remote_addresses=[address for row in _peers_of_other_parties(scope, nodes) for address in row["addresses"]],
     )
 

@@ -66,7 +66,7 @@ They list the keys that were copied from the storage template, so that a key can
 CHOSEN_CLASS = "agentworld.dev/storage-class"
 # Annotation on pods that changes with their mounted files, which makes the kubelet refresh the files immediately.
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"
-# Annotation on the pods of a protected World that makes the kubelet refresh their access file.
+# Annotation on the pods of a World that makes the kubelet refresh their access file.
 ACCESS_REVISION = "agentworld.dev/access-revision"
 # The component of the Secrets with the access file and the internal key.
 ACCESS_COMPONENT = "access"
@@ -353,12 +353,12 @@ def sinks_secret(world: str) -> str:
 
 
 def access_secret(world: str) -> str:
-    """Return the name of the Secret that holds the access file of a protected World."""
+    """Return the name of the Secret that holds the access file of a World."""
     return f"{world}-access"
 
 
 def internal_secret(world: str) -> str:
-    """Return the name of the Secret that holds the key of a protected World's internal port."""
+    """Return the name of the Secret that holds the key of a World's internal port."""
     return f"{world}-internal"
 
 

@@ -44,8 +44,10 @@ def world_conditions(
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
     findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue, *check_placement(facts, stored)]
-    # Only a protected or an exposed World has these conditions.
-    optional = [*facts.access_conditions, *islice(exposure_findings(facts.topology.world.spec), 1)]
+    pods = {**facts.cluster.validators, **facts.cluster.followers}
+    open_pods = sorted(name for name, pod in pods.items() if pod.address and not pod.has_access_file)
+    exposure = exposure_findings(facts.topology.world.spec, open_pods=open_pods)
+    optional = [*facts.access_conditions, *islice(exposure, 1)]
     progress = world_progress(facts, [*findings, *cluster_waits, *optional])
     optional += filter(None, [facts.limits.condition])
     advice = facts.cluster.dead_node_advice
