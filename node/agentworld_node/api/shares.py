@@ -4,6 +4,7 @@
 |---|---|---|---|
 | An agent with a player token | the agent | the agent | the agent |
 | A shared Player token | token and address | token and address | the token |
+| The default token | token and address | token and address | token and address |
 | Any other token | the token | token and address | the token |
 | No token | the address | the address | the address |
 
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from agentworld_core.access import Client, Role
 from agentworld_core.dataclass import dataclass
+from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
 from agentworld_core.ordering.mempool import agent_source
 
 GUEST_SOURCE_ADDRESS = "127.0.0.2"
@@ -28,6 +30,7 @@ A program that can connect from GUEST_SOURCE_ADDRESS gains nothing with it, beca
 GUEST_AGENT_HEADER = "Agentworld-Guest-Agent"
 """The response header in which the gateway tells a share proxy the agent of a guest's ticket."""
 _MAX_ADDRESS_CHARACTERS = 64
+_DEFAULT_TOKEN_NAMES = frozenset(token.name for token in DEFAULT_ACCESS.tokens)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,6 +86,9 @@ def share_of(client: Client | None, address: str, *, guest_address: str = "") ->
     rate_description = f"the {credential}" if token_name else "this client address"
     place = f"guest {guest_address[:_MAX_ADDRESS_CHARACTERS]}" if is_guest else address
     owner = f"{credential} at {place}" if token_name else place
+    if token_name in _DEFAULT_TOKEN_NAMES and not is_player:
+        # All programs of a new World have this token. As one client, a busy one would use up the limits of all.
+        credential, rate_description = f"{credential} at {address}", "this client address"
     is_shared = is_guest or (is_player and bool(token_name))
     return Share(
         name=owner if is_shared else credential,

@@ -50,6 +50,7 @@ STATE_LIMIT = 256 * KIB
 PROXY = "192.0.2.1"
 SHARED = Client(role=Role.PLAYER, token_name="players")
 TEAM = Client(role=Role.SUBMIT, token_name="team")
+DEFAULT = Client(role=Role.SUBMIT, token_name="default")
 PADDING = "." * 16  # our clients refuse shorter tokens
 SEAL = {"lines": 1, "hash": "ab" * 32}
 
@@ -116,10 +117,19 @@ class TestSlots:
             assert take_all(limit, slots, share_of(TEAM, PROXY)) == 160
 
     @pytest.mark.parametrize(("client", "counts"), [(SHARED, [320, 160, 0]), (TEAM, [320, 0, 0])])
-    def test_only_a_shared_player_token_counts_by_address(self, client: Client, counts: list[int]) -> None:
+    def test_a_shared_player_token_counts_by_address_unlike_that_of_a_team(
+        self, client: Client, counts: list[int]
+    ) -> None:
         limit = ConcurrencyLimit("waits")
         with ExitStack() as slots:
             assert [take_all(limit, slots, share_of(client, f"192.0.2.{n}")) for n in range(3)] == counts
+
+    def test_clients_with_the_default_token_share_no_limit_with_other_addresses_or_with_strangers(self) -> None:
+        shares = [*(share_of(DEFAULT, f"192.0.2.{n}") for n in range(3)), share_of(None, PROXY)]
+        limit = ConcurrencyLimit("waits")
+        with ExitStack() as slots:
+            assert [take_all(limit, slots, share) for share in shares[:3]] == [320, 320, 0]
+        assert len({share.name for share in shares}) == len({share.rate_name for share in shares}) == 4
 
     @pytest.mark.parametrize(("address", "count"), [(GUEST_SOURCE_ADDRESS, 2), ("127.0.0.1", 1), (PROXY, 1)])
     def test_only_the_share_proxy_can_name_the_address_of_a_guest(self, address: str, count: int) -> None:
