@@ -19,10 +19,12 @@ import sys
 import time
 from pathlib import Path
 
+from agentworld_cli.world_view import web_link
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_supervisor.lockfile import is_running
 from agentworld_supervisor.ports import is_free
+from agentworld_supervisor.status import WorldState
 from agentworld_util.child_process import agentworld_command
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "town"
@@ -95,9 +97,11 @@ def run_town(demo_dir: Path) -> bool:
             run("agentworld", "init", "town")
         print_heading("Starting a town on this machine")
         started = run("agentworld", "up", "--detach", "--port", str(PORT if is_free(PORT) else 0), "--output", "json")
-    gateway = os.environ["AGENTWORLD_GATEWAY"] = json.loads(started)["gateway"]
-    # Deploy the rules before the agents start, because the agents' actions depend on them.
-    rules = start("agentworld", "dev", *RULES, log="rules.log")
+    state = WorldState.from_dict(json.loads(started))
+    gateway = os.environ["AGENTWORLD_GATEWAY"] = state.gateway
+    # Deploy the rules before the agents start, because the agents' actions depend on them. Without --quiet, the log
+    # would get the link with the token.
+    rules = start("agentworld", "dev", *RULES, "--quiet", log="rules.log")
     try:
         asyncio.run(wait_for_keys(gateway, "active/", len(RULES), rules))
     finally:
@@ -108,7 +112,7 @@ def run_town(demo_dir: Path) -> bool:
         asyncio.run(wait_for_keys(gateway, "row/town/people/", 1, agents))
         print_heading(
             "The town is running with 40 agents. Open the web UI:",
-            f"\n    {gateway}\n",
+            f"\n    {web_link(state) or gateway}\n",
             "  Click Join to play as an agent, or drag the slider to go back in time.",
         )
         if sys.stdin.isatty() and sys.stdout.isatty():

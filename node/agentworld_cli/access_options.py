@@ -1,4 +1,4 @@
-"""The options with which a control plane protects a node or an observer."""
+"""The options with which a control plane gives a node or an observer its access policy."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ AccessFileOption = Annotated[
     typer.Option(
         "--access-file",
         metavar="FILE",
-        help="The access policy of a world with TLS, tokens or a closed peer network. The operator or `agentworld"
-        " up` writes this file, and the node reloads it while it runs.",
+        help="The world's access policy. The operator or `agentworld up` writes this file, and the node reloads it"
+        " while it runs.",
     ),
 ]
 InternalPortOption = Annotated[

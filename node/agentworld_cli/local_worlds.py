@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from agentworld_client.access.own_worlds import node_dir_for_port
 from agentworld_client.access.projects import DATA_VARIABLE as DATA_VARIABLE  # noqa: PLC0414 - re-exported
 from agentworld_client.access.projects import (
     INDEX_DIR,
@@ -309,12 +310,6 @@ def explain_unreachable(error: AgentWorldError) -> None:
     running = [f"{world.name} is running at {world.gateway}" for world in worlds if world.running]
     if running and port is not None:
         error.remedy = f"{', '.join(running)}. Pass the address with --gateway, or set AGENTWORLD_GATEWAY"
-
-
-def node_dir_for_port(port: int, world_dir: Path) -> Path | None:
-    """Return the directory of the world's node whose client port is ``port``, or None."""
-    configs = (world_dir / "nodes").glob("*/config.json")
-    return next((file.parent for file in configs if str(read_json_object(file).get("http_port")) == str(port)), None)
 
 
 async def _fetch_state(world_dir: Path) -> WorldState | None:

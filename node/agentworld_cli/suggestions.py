@@ -6,6 +6,7 @@ import os
 import shlex
 from pathlib import Path
 
+from agentworld_cli.owner_access import find_default_endpoint
 from agentworld_client.access.credentials import find_replacement
 from agentworld_client.access.projects import DEFAULT_GATEWAY, choose_gateway
 from agentworld_core.errors import AgentWorldError
@@ -24,14 +25,14 @@ def format_command(*arguments: object, gateway: str | None = None, key: Path | N
     """Return a shell-quoted ``agentworld`` command line to suggest to the user.
 
     ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default. The
-    owner of a protected world gets the variable instead, because a command with ``--gateway`` would need a token.
+    owner of a world without the default token gets the variable instead, because ``--gateway`` would need a token.
     """
     default_gateways = None, os.environ.get("AGENTWORLD_GATEWAY") or implied_gateway()
     options: list[object] = []
     if key is not None:
         options += ["--key", key]
     variable = ""
-    if gateway not in default_gateways and find_replacement(str(gateway)):
+    if gateway not in default_gateways and find_replacement(str(gateway)) and not find_default_endpoint(str(gateway)):
         variable = f"AGENTWORLD_GATEWAY={shlex.quote(str(gateway))} "
     elif gateway not in default_gateways:
         options += ["--gateway", without_token(str(gateway))]

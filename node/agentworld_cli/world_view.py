@@ -21,10 +21,11 @@ from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.manifests.fields import format_duration
-from agentworld_core.planning.node_config import PEERS_FILE
-from agentworld_node.config_files import read_peers
+from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
+from agentworld_node.config_files import read_peers, read_settings
 from agentworld_node.util.logs import local_time
 from agentworld_supervisor import interfaces
+from agentworld_supervisor.endpoints import read_default_token
 from agentworld_supervisor.status import (
     RESPONSIVE_PHASES,
     STOPPING_PHASE,
@@ -205,6 +206,8 @@ def print_world(state: WorldState) -> None:
     _print_backup(state)
     _print_disk(state.storage.seconds_left)
     print_access(state)
+    if link := web_link(state):
+        console.print(f"web UI: {link}")
     if command := observe_command(state):
         console.print(f"to observe: {command}")
     print_links(state, qr_code=False)
@@ -270,13 +273,13 @@ def _describe_certificate(certificate: Mapping[str, str]) -> list[tuple[str, str
 
 
 def print_access(state: WorldState) -> None:
-    """Print the certificate and the tokens of a protected world. A token is shown as the place that holds it."""
+    """Print the certificate and the tokens of a world. A token is shown as the place that holds it."""
     access = state.access
     if not access:
         return
     certificate = access.get("certificate")
     pairs = [("TLS", "off")] if certificate is None else _describe_certificate(certificate)
-    pairs += [("anonymous", access.get("anonymous", "every route")), ("peers", access["peers"])]
+    pairs += [("anonymous", access.get("anonymous")), ("peers", access["peers"])]
     if "players" in access:
         issuer = ", ".join(access["players"].get("issuers", ())) or access["players"].get("issuer")
         pairs.append(("players", f"tickets, and tokens of {issuer}" if issuer else "tickets"))
@@ -288,6 +291,17 @@ def print_access(state: WorldState) -> None:
             parts.append(f"previous value accepted until {token['previousExpiryTime']}")
         pairs.append((f"token {token['name']}", ", ".join(parts)))
     print_pairs("Access", pairs)
+
+
+def web_link(state: WorldState) -> str:
+    """Return the link to the web UI of a local world, with its default token if it has one, or "" without a web UI."""
+    if not state.data or not state.gateway:
+        return ""
+    world_dir = Path(state.data)
+    if (world_dir / SETTINGS_FILE).exists() and not read_settings(world_dir / SETTINGS_FILE).gateway.page:
+        return ""
+    token = read_default_token(world_dir)
+    return f"{state.gateway}/#token={token}" if token else state.gateway
 
 
 def ticket_command(state: WorldState) -> str:

@@ -30,7 +30,7 @@ def access_entries(spec: WorldSpec) -> list[SecretEntry]:
     tls, access = spec.gateway.tls, spec.gateway.access
     secret = tls.secret_ref if tls else None
     entries = [SecretEntry(name=secret.name, key=key) for key in ("tls.crt", "tls.key")] if secret else []
-    for token in access.tokens if access else ():
+    for token in access.tokens:
         if token.secret_ref is not None:
             entries += [token.secret_ref, previous_entry(token.secret_ref)]
     return entries

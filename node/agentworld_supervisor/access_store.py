@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import secrets
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.access.own_worlds import CA_FILE
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_control.access import AccessInputs, AccessPlan, Revisions, plan_access
 from agentworld_control.access_certificate import CertificateInputs
@@ -25,19 +27,19 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_core.token_revocations import NO_REVOCATIONS
+from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor import layout
 from agentworld_supervisor.access_secrets import read_access_secrets
-from agentworld_supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key
+from agentworld_supervisor.endpoints import ACCESS_DIR, INTERNAL_KEY_FILE, read_internal_key, read_policy
 from agentworld_supervisor.world_dir import WorldDir
 from agentworld_util.ca_bundle import read_ca_bundle
-from agentworld_util.own_files import delete_own
+from agentworld_util.os_errors import system_refused
+from agentworld_util.own_files import delete_own, list_own
 
 log = logging.getLogger(__name__)
 
 TICKET_KEY_FILE = f"{ACCESS_DIR}/ticket-key"
 REVOCATIONS_FILE = f"{ACCESS_DIR}/revocations.json"
-AUTHORITY_FILE = f"{ACCESS_DIR}/ca-key.json"
-CA_FILE = f"{ACCESS_DIR}/ca.crt"
 
 
 def read_ticket_key(folder: Path) -> TicketKey | None:
@@ -56,14 +58,49 @@ def read_revocations(folder: Path) -> bytes:
         return b""
 
 
+def claim_access_files(folder: Path) -> None:
+    """Move the user's files out of the way, if a world directory has no access policy yet.
+
+    They would otherwise be overwritten, or be taken for the world's keys.
+    """
+    if read_internal_key(folder) is not None or read_policy(folder) is not None:
+        return
+    for path in (folder / ACCESS_DIR, folder / "tokens"):
+        if path.is_symlink() or not path.is_dir():  # another world may use the target of a link
+            _set_aside(path)
+    for path in list_own(folder / ACCESS_DIR, layout.POLICY_FILES):
+        _set_aside(path)
+
+
+def delete_credentials(folder: Path) -> None:
+    """Delete all generated tokens and keys of a stopped world, so that it gets new ones. Revocations are kept."""
+    pattern = f"(?!{REVOCATIONS_FILE}){layout.own_files(folder)}"
+    try:
+        for name in ("tokens", ACCESS_DIR):
+            delete_own(folder / name, pattern, prefix=f"{name}/")
+    except OSError as error:
+        raise system_refused(error, "failed to delete the tokens and keys", path=folder) from error
+
+
+def _set_aside(path: Path) -> None:
+    """Rename a file of the user, if there is one at a path that the world needs."""
+    if not os.path.lexists(path):
+        return
+    try:
+        target = path.rename(unused_path(LOCAL_FILES, path, "kept"))
+    except OSError as error:
+        raise system_refused(error, "failed to rename a file whose name the world needs", path=path) from error
+    log.warning("renamed %s to %s, because the world needs that name", path, target.name)
+
+
 class AccessStore:
     """Plans a local world's access policy, and writes it to the file that the nodes reload."""
 
     def __init__(self, world_dir: WorldDir):
         self._world_dir = world_dir
-        self._generated_file = world_dir.folder / ACCESS_DIR / "tokens.json"
+        self._generated_file = world_dir.folder / layout.GENERATED_TOKENS_FILE
         self._tokens_folder = world_dir.folder / "tokens"
-        self._authority_file = world_dir.folder / AUTHORITY_FILE
+        self._authority_file = world_dir.folder / layout.AUTHORITY_FILE
         self._ca_file = world_dir.folder / CA_FILE
         self._internal_key = ""
         self._last: tuple[AccessInputs, AccessPlan] | None = None
@@ -73,7 +110,6 @@ class AccessStore:
         world: World,
         revisions: Revisions,
         *,
-        may_close_peers: bool,
         now_ms: int,
         statuses: Iterable[NodeStatus] = (),
         revoke: Collection[str] = (),
@@ -98,7 +134,6 @@ class AccessStore:
             previous=previous,
             revocations=revocations,
             revisions=revisions,
-            may_close_peers=may_close_peers,
             ticket_key=self._update_ticket_key(world),
             ca_bundle=self._read_ca_bundle(world),
             certificate=CertificateInputs(
@@ -108,25 +143,22 @@ class AccessStore:
         plan = self._plan(inputs, now_ms=now_ms)
         for name in plan.deletes:
             (self._tokens_folder / name).unlink(missing_ok=True)
+        for name in plan.writes.keys() - generated.keys():
+            _set_aside(self._tokens_folder / name)
         generated = {name: data for name, data in {**generated, **plan.writes}.items() if name not in plan.deletes}
         self._world_dir.write(self._generated_file, _encode_generated(generated))
+        has_authority = self._authority_file.exists()
         if plan.tls.authority:
+            if not has_authority:
+                _set_aside(self._ca_file)
             self._world_dir.write(self._authority_file, _encode_generated({"ca": plan.tls.authority}))
             self._world_dir.write(self._ca_file, plan.tls.bundle)
         self._world_dir.write(self._world_dir.access_file, plan.policy.to_json().encode())
-        if not plan.tls.authority:
-            self._authority_file.unlink(missing_ok=True)
+        if has_authority and not plan.tls.authority:
             self._ca_file.unlink(missing_ok=True)
+            self._authority_file.unlink()
         self._save_token_files(generated)
         return plan
-
-    def delete(self) -> None:
-        """Delete the policy and all generated keys and tokens. No node may be running with protection."""
-        self._internal_key, self._last = "", None
-        if not self._generated_file.exists():
-            return  # the world was never protected, so a directory with one of these names is the user's
-        for folder in (self._tokens_folder, self._world_dir.access_file.parent):
-            delete_own(folder, layout.ACCESS_FILES, prefix=f"{folder.name}/")
 
     def describe(self, world: World, plan: AccessPlan) -> dict[str, Any]:
         """Return a World's ``status.access``, with the path of each token's ``file`` and of a generated ``caFile``."""

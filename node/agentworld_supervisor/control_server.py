@@ -2,7 +2,7 @@
 
 It listens on a free loopback port. Every request needs a bearer token, which the supervisor writes with the URL to
 ``supervisor.json``, so only a user with read access to the world directory can control the world. The one exception is
-``/v1/time``, which the world's web page may call without the token unless the world has access control.
+``/v1/time``, which also accepts the world's default token, so that the web page can offer time controls.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import hmac
 import logging
 import secrets
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Protocol
 
 from aiohttp import web
@@ -23,6 +24,7 @@ from agentworld_node.api.bodies import read_body
 from agentworld_node.api.limits import create_server_logger
 from agentworld_node.api.requests import Handler, errors_as_json, parse_json_body
 from agentworld_supervisor.desired import ApplyResult
+from agentworld_supervisor.endpoints import is_default_token
 from agentworld_supervisor.manifests import LoadedManifest, parse_documents
 from agentworld_supervisor.ports import LOOPBACK
 from agentworld_supervisor.share_links import ShareRequest
@@ -33,6 +35,7 @@ from agentworld_supervisor.yaml_documents import MAX_VALUES
 log = logging.getLogger(__name__)
 
 MAX_BODY_BYTES = 16 * 1024 * 1024
+TIME_PATH = "/v1/time"
 
 
 class Controllable(Protocol):
@@ -79,7 +82,7 @@ class ControlServer:
             [
                 web.get("/v1/world", self._handle_world),
                 web.post("/v1/apply", self._handle_apply),
-                web.post("/v1/time", self._handle_time),
+                web.post(TIME_PATH, self._handle_time),
                 web.post("/v1/share", self._handle_share),
                 web.post("/v1/revoke", self._handle_revoke),
                 web.post("/v1/stop", self._handle_stop),
@@ -100,28 +103,24 @@ class ControlServer:
 
     @web.middleware
     async def _authenticate(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Raise Unauthorized unless the request has the token or comes from the world page's time control."""
+        """Answer the preflight of the world's page, and raise Unauthorized for any other request without a token."""
+        if request.method == "OPTIONS" and self._is_page_request(request):
+            allowed = {"Access-Control-Allow-Methods": "POST", "Access-Control-Allow-Headers": "Authorization"}
+            return web.Response(status=204, headers=allowed)
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        has_token = hmac.compare_digest(token.encode(errors="surrogateescape"), self.token.encode())
-        if not has_token and not self._is_page_request(request):
+        is_allowed = hmac.compare_digest(token.encode(errors="surrogateescape"), self.token.encode())
+        if not is_allowed and request.path == TIME_PATH and token.isascii():
+            is_allowed = is_default_token(Path(self._supervisor.state.data), token)
+        if not is_allowed:
             raise Unauthorized("the token is missing or invalid", remedy="use the token in supervisor.json")
         return await handler(request)
 
     def _is_page_request(self, request: web.Request) -> bool:
-        """Return whether this is a request to pause, step or speed up the world from its own web page.
-
-        Such a request needs no token, and is recognized by the gateway's URL in its Origin header. No other site can
-        make a browser send that origin. Remote viewers of the page cannot send the request, because this server listens
-        only on loopback.
-
-        A world with access control accepts no such request. Any local program can set an Origin header, and no client
-        role includes time control.
-        """
-        state = self._supervisor.state
-        if request.path != "/v1/time" or state.has_access_control:
-            return False
-        gateway = state.gateway.removesuffix(":443" if state.gateway.startswith("https:") else ":80")
-        return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
+        """Return whether a request claims to come from the page's time controls. Any local program can claim that."""
+        gateway = self._supervisor.state.gateway
+        gateway = gateway.removesuffix(":443" if gateway.startswith("https:") else ":80")
+        is_own_origin = request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
+        return request.path == TIME_PATH and bool(gateway) and is_own_origin
 
     async def _add_cors_header(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS header that lets the world's web page read the response to its time control request."""

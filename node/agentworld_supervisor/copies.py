@@ -16,6 +16,7 @@ from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.stored_facts import BACKUP_STANDING
 from agentworld_supervisor import layout
+from agentworld_supervisor.access_store import delete_credentials
 from agentworld_supervisor.instance import is_unclaimed_copy
 from agentworld_supervisor.world_dir import WorldDir
 from agentworld_util.files import sync_directory, sync_file
@@ -26,13 +27,15 @@ log = logging.getLogger(__name__)
 
 
 def separate_files(world_dir: WorldDir) -> None:
-    """Make sure that a locked copy writes to no file of its original, and does not serve the original's guests.
+    """Make sure that a locked copy writes to no file of its original, and shares no credential with it.
 
     Raise InvalidField if a symbolic link makes both use the same directory.
     """
     folder = world_dir.folder
     if (original := _find_original(world_dir)) is not None:
         _check_directories_differ(folder, original)
+        log.warning("this copy gets new generated tokens, because the existing ones belong to %s", original)
+        delete_credentials(folder)
         if (folder / "share.json").exists():
             log.warning("this copy gets new share links, because the existing ones belong to %s", original)
             (folder / "share.json").unlink()

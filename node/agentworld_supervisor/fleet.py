@@ -53,9 +53,8 @@ class Fleet:
         self._processes: dict[str, NodeProcess] = {}
         self._started_with: dict[str, NodeConfig] = {}
         self._entry_node_id = ""
-        self._is_protected = False
         self._has_tls = False
-        self._internal_ports: dict[str, int] = {}  # of the nodes that were started with protection
+        self._internal_ports: dict[str, int] = {}  # of the started nodes
         self._remote_peers: list[dict[str, object]] = []
         self.instance = Instance()
 
@@ -75,17 +74,16 @@ class Fleet:
         return self.client_url(self._entry_node_id)
 
     @property
-    def protection(self) -> dict[str, bool]:
-        """Whether each started node has protection, and so enforces the access file, by node ID."""
-        return {node_id: node_id in self._internal_ports for node_id in self._processes}
+    def started(self) -> tuple[str, ...]:
+        """The IDs of the nodes that have been started, and not stopped since."""
+        return tuple(self._processes)
 
     def client_url(self, node_id: str) -> str:
         """Return the URL of a node's client port, or "" if the node is not configured."""
         config = self._configs.get(node_id)
         if config is None:
             return ""
-        is_still_open = node_id in self._processes and node_id not in self._internal_ports
-        scheme = "https" if self._has_tls and not is_still_open else "http"
+        scheme = "https" if self._has_tls else "http"
         return f"{scheme}://{LOOPBACK}:{config.http_port}"
 
     def gateway_endpoint(self) -> Endpoint:
@@ -104,11 +102,8 @@ class Fleet:
         return process is not None and process.started_recently and not process.last_error
 
     def is_outdated(self, node_id: str) -> bool:
-        """Return whether a node's configuration or protection has changed since its process was started."""
-        if node_id not in self._processes:
-            return False
-        was_protected = node_id in self._internal_ports
-        return self._configs[node_id] != self._started_with[node_id] or was_protected != self._is_protected
+        """Return whether a node's configuration has changed since its process was started."""
+        return node_id in self._processes and self._configs[node_id] != self._started_with[node_id]
 
     def log_file(self, node_id: str) -> Path:
         """Return the path of the file that receives a node's output."""
@@ -164,7 +159,6 @@ class Fleet:
         """
         if directory is not None:
             self._remote_peers = remote_peer_entries(topology, directory)
-        self._is_protected = topology.world.spec.is_protected
         self._has_tls = topology.world.spec.gateway.tls is not None
         candidates = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
         port_holders = [name for name in candidates if name in self._processes and self._has_entry_port(name)]
@@ -172,7 +166,7 @@ class Fleet:
         for node in nodes:
             self._configs[node.node_id] = self._assign_ports(self._build_config(topology, node))
         for node_id in self._processes:  # recreates a deleted record, without which the node would be unreachable
-            self._world_dir.save_internal_port(node_id, self._internal_ports.get(node_id))
+            self._world_dir.save_internal_port(node_id, self._internal_ports[node_id])
         self._world_dir.save_entry_port(self._entry_port)
         self._world_dir.save_settings(dataclasses.replace(build_node_settings(topology), instance=self.instance))
         self._save()
@@ -190,10 +184,6 @@ class Fleet:
         for node_id in missing:
             self._start(node_id)
         stale = [node_id for node_id in sorted(wanted_ids) if self.is_outdated(node_id)]
-        if self._is_protected:
-            # Gateways and observers come first. They serve the clients, and a validator that accepts only members would
-            # reject them until they have the internal key.
-            stale.sort(key=lambda node_id: node_id in self.validators)
         if (
             self._entry_node_id in wanted_ids
             and not self._has_entry_port(self._entry_node_id)
@@ -289,7 +279,7 @@ class Fleet:
         return port
 
     def _prepare(self, node_id: str) -> Sequence[str]:
-        """Prepare a node for a start, and return the options that protect it if the world is protected.
+        """Prepare a node for a start, and return the options that name its access policy and internal port.
 
         The node gets new ports if another program has taken its previous ones. The configuration that it starts with is
         remembered, so that ``is_outdated`` can detect later changes.
@@ -299,10 +289,6 @@ class Fleet:
             self._configs[node_id] = config
             self._save()
         self._started_with[node_id] = config
-        if not self._is_protected:
-            self._internal_ports.pop(node_id, None)
-            self._world_dir.save_internal_port(node_id, None)
-            return ()
         port = self._internal_ports[node_id] = self._choose_internal_port(node_id)
         self._world_dir.save_internal_port(node_id, port)
         return ("--access-file", str(self._world_dir.access_file), "--internal-port", str(port))
@@ -316,8 +302,7 @@ class Fleet:
             prepare=lambda: self._prepare(node_id),
         )
         self._started_with[node_id] = self._configs[node_id]
-        if self._is_protected:
-            self._internal_ports[node_id] = self._choose_internal_port(node_id)
+        self._internal_ports[node_id] = self._choose_internal_port(node_id)
         self._processes[node_id] = process
         process.start()
 

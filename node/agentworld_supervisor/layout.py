@@ -9,6 +9,8 @@ import json
 import re
 from pathlib import Path
 
+from agentworld_client.access.own_worlds import CA_FILE
+from agentworld_client.access.projects import read_json_object
 from agentworld_core.ids import HASH_PATTERN, ID_PATTERN, KEY_ID_PATTERN
 from agentworld_node.storage import format_v1
 from agentworld_util.own_files import list_own
@@ -35,12 +37,9 @@ DATA_FILES = (
 """The paths in a node's data directory."""
 DEPLOYMENT_FILES = written(rf"record\.json|{BUILD_FILE}") + "|download/" + written(rf"{ID_PATTERN}\.(wasm|json)")
 """The paths in the directory of one WorldModule."""
-ACCESS_FILES = (
-    "access/"
-    + written(r"(access|tokens|revocations|ca-key)\.json|(internal|ticket)-key|ca\.crt")
-    + "|tokens/"
-    + written(ID_PATTERN)
-)
+GENERATED_TOKENS_FILE, AUTHORITY_FILE = "access/tokens.json", "access/ca-key.json"
+POLICY_FILES = r"(access|tokens|revocations|ca-key)\.json|(internal|ticket)-key"
+ACCESS_FILES = "access/" + written(rf"{POLICY_FILES}|ca\.crt") + "|tokens/" + written(ID_PATTERN)
 
 TOP_LEVEL_NAMES = "|".join(
     [
@@ -82,10 +81,15 @@ def key_dirs(world_dir: Path) -> list[Path]:
 
 
 def own_files(world_dir: Path) -> str:
-    """Return ``WORLD_FILES`` without the paths in the copies that this world directory has."""
+    """Return ``WORLD_FILES`` without the user's copies of directories, and the user's own tokens and CA."""
     folders = [path for parent in _NAME_RECORDS for path in list_own(world_dir / parent, ID_PATTERN)]
-    exclusions = "".join(f"(?!{re.escape(f'{path.parent.name}/{path.name}')}/)" for path in folders if _is_copy(path))
-    return f"{exclusions}({WORLD_FILES})"
+    foreign = [re.escape(f"{path.parent.name}/{path.name}/") for path in folders if _is_copy(path)]
+    generated = read_json_object(world_dir / GENERATED_TOKENS_FILE)
+    tokens = list_own(world_dir / "tokens", ID_PATTERN)
+    foreign += [f"tokens/{re.escape(path.name)}$" for path in tokens if path.name not in generated]
+    if not (world_dir / AUTHORITY_FILE).exists():
+        foreign.append(f"{re.escape(CA_FILE)}$")
+    return "".join(f"(?!{pattern})" for pattern in foreign) + f"({WORLD_FILES})"
 
 
 def _is_copy(folder: Path) -> bool:

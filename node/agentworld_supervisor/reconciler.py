@@ -104,7 +104,7 @@ class ReconcileResult:
     acted: bool
     """Whether the reconcile changed processes or members, or postponed a restart, so another should follow soon."""
     access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
-    """The certificate and tokens of a protected world, as ``WorldState.access`` describes them."""
+    """The certificate and tokens, as ``WorldState.access`` describes them."""
     access_conditions: tuple[Condition, ...] = ()
 
 
@@ -191,33 +191,22 @@ class WorldReconciler:
 
         # 5. Write the configurations and the key backup, and start, stop and restart the processes.
         has_process_changes = await self._reconcile_processes(observed)
-        result = ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
-        if access_plan is None or not spec.is_protected:  # the remaining protected nodes already admit everyone
-            return result
         issuer_problems = {status.node_id: status.issuer_problem for status in self._poller.reachable()}
         conditions = access_conditions(
             spec, access_plan, self._access_revisions(), now_ms=observed.now_ms, issuer_problems=issuer_problems
         )
-        return dataclasses.replace(
-            result, access=self.describe_access(access_plan), access_conditions=tuple(conditions)
+        return ReconcileResult(
+            observed=observed,
+            faults=faults,
+            acted=has_process_changes or membership.moved,
+            access=self.describe_access(access_plan),
+            access_conditions=tuple(conditions),
         )
 
-    def update_access(self, *, revoke: Sequence[str] = ()) -> AccessPlan | None:
-        """Write the access policy and return its plan, or return None if neither the World nor a node is protected."""
-        world, protection = self.declared.world, self._fleet.protection
-        if not world.spec.is_protected and not any(protection.values()):
-            self._access.delete()
-            return None
-        followers = [node_id for node_id in protection if node_id not in self._fleet.validators]
-        may_close_peers = all(protection[node_id] for node_id in followers)
-        return self._access.update(
-            world,
-            self._access_revisions(),
-            may_close_peers=may_close_peers,
-            now_ms=unix_ms(),
-            statuses=self._poller.reachable(),
-            revoke=revoke,
-        )
+    def update_access(self, *, revoke: Sequence[str] = ()) -> AccessPlan:
+        """Write the access policy and return its plan."""
+        revisions, statuses = self._access_revisions(), self._poller.reachable()
+        return self._access.update(self.declared.world, revisions, now_ms=unix_ms(), statuses=statuses, revoke=revoke)
 
     async def revoke_tickets(self) -> None:
         """Replace the ticket key, and wait a limited time until the nodes that respond enforce the new one."""
@@ -230,18 +219,14 @@ class WorldReconciler:
                 return
             await asyncio.sleep(0.1)
 
-    def describe_access(self, plan: AccessPlan | None) -> dict[str, Any]:
+    def describe_access(self, plan: AccessPlan) -> dict[str, Any]:
         """Return the certificate and tokens of a plan from ``update_access``, for the status of the world."""
-        return {} if plan is None else self._access.describe(self.declared.world, plan)
+        return self._access.describe(self.declared.world, plan)
 
     def _access_revisions(self) -> Revisions:
         """Return the revision of the access policy that each started node enforces, according to the latest poll."""
         reported = {status.node_id: status.access_revision for status in self._poller.reachable()}
-        # A node that was just restarted with protection has so far reported only the empty revision of its old process.
-        return {
-            node_id: (reported.get(node_id) or None) if is_protected else ""
-            for node_id, is_protected in self._fleet.protection.items()
-        }
+        return {node_id: reported.get(node_id) for node_id in self._fleet.started}
 
     def _assemble(
         self, observation: Observation, membership: MembershipResult, *, missing_secrets: tuple[str, ...], reached: int

@@ -245,7 +245,7 @@ class WorldState:
     may_have_secrets: bool = True
     """False only if no module of this world has ever hidden data from players, and none is being deployed."""
     access: Mapping[str, Any] = dataclasses.field(default_factory=dict)
-    """For a protected world, its ``status.access`` as on Kubernetes. Each token also has the ``file`` that holds it."""
+    """The World's ``status.access`` as on Kubernetes. Each token also has the ``file`` that holds it."""
 
     @property
     def access_problems(self) -> list[str]:
@@ -253,11 +253,6 @@ class WorldState:
         kinds = (reasons.ACCESS_APPLIED, reasons.CERTIFICATE_VALID)
         prefixes = tuple(f"{row['reason']}: " for row in self.conditions if row["type"] in kinds)
         return [problem for problem in self.problems if problem.startswith(prefixes)]
-
-    @property
-    def has_access_control(self) -> bool:
-        """Whether the World sets ``gateway.access``, so that the role of a client depends on its token."""
-        return "anonymous" in self.access
 
     @property
     def has_tickets(self) -> bool:

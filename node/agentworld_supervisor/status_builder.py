@@ -178,8 +178,8 @@ def with_findings(
     """Run the health checks, and return the status ``base`` updated with their findings.
 
     This replaces its conditions, its deadlines for pending operations, and its problems and notes for the user.
-    ``faults`` are additional (reason, message) pairs for the Degraded condition. ``access`` are the conditions of a
-    protected world.
+    ``faults`` are additional (reason, message) pairs for the Degraded condition. ``access`` are the conditions of the
+    certificate and the tokens.
     """
     previous = {row["type"]: row for row in base.conditions}
     findings = evaluate_health(observed, previous, found=[true(reasons.DEGRADED, *fault) for fault in faults])

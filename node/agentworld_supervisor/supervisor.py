@@ -42,6 +42,7 @@ from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.revocations import plan_revocations
 from agentworld_core.planning.topology import Topology
 from agentworld_supervisor.access_secrets import claim_stored_secrets, save_access_secrets
+from agentworld_supervisor.access_store import claim_access_files
 from agentworld_supervisor.agent_keys import AgentKeyKeeper
 from agentworld_supervisor.control_server import ControlServer
 from agentworld_supervisor.copies import separate_files
@@ -250,6 +251,7 @@ class Supervisor:
     def _claim_world_dir(self, fleet: Fleet) -> None:
         """Give the nodes their instance, and separate a copy from its original."""
         folder, topology = self._world_dir.folder, self._declared.topology()
+        claim_access_files(folder)
         if is_unclaimed_copy(folder):  # The claim comes afterwards, so that a crash repeats these steps.
             separate_files(self._world_dir)
             fleet.replace_ports()

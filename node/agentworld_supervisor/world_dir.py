@@ -20,7 +20,7 @@
     share.json, share*.pem        the secrets of the share links, and a TLS certificate for each address
     share.private                 exists once the rules have had secrets, which the links to play and to watch hide
     secrets/                      the entries of the Secrets that the World refers to, readable only by the owner
-    access/                       for a protected world: its access policy, internal key and token rotations
+    access/                       the access policy, the internal key, token rotations and a generated CA
     tokens/<name>                 the current value of each generated token
     keys/<key>/                   a MembershipKey: a private key g<n>.pem per generation, and metadata in ring.json
     keys/identities/              a backup copy of each node's network identity
@@ -31,7 +31,7 @@
     renewal.cbor                  the draft that gives a restored world new validator keys, until it is fully signed
     unsigned/                     drafts that are waiting for signatures, where all signers can find them
     nodes/<node>/config.json      the node's startup configuration
-    nodes/<node>/internal.json    its internal port, if it was started as a node of a protected world
+    nodes/<node>/internal.json    the internal port that it was last started with
     nodes/<node>/identity.pem     its network identity
     nodes/<node>/keys/            its key directory: g<n>.pem, and the ID of its signing key in the file "active"
     nodes/<node>/data/            its data directory, with its blocks and the record of its votes
@@ -531,7 +531,7 @@ class WorldDir:
         self._write_json(self.peers_file, [*peers, *remote_peers])
 
     def save_internal_port(self, node_id: str, port: int | None) -> None:
-        """Record the internal port that a node is started with, or that it has none."""
+        """Record the internal port that a node is started with, or delete the record."""
         path = self.node_folder(node_id) / INTERNAL_PORT_FILE
         if port is None:
             path.unlink(missing_ok=True)

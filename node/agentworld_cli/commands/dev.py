@@ -38,7 +38,7 @@ from agentworld_cli.local_worlds import (
     world_state_for_gateway,
 )
 from agentworld_cli.options import OutputOption, Settings, Share
-from agentworld_cli.world_view import print_links
+from agentworld_cli.world_view import print_links, web_link
 from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
@@ -148,7 +148,7 @@ async def dev(
         session = await stack.enter_async_context(
             open_session(address, output, seed=seed, fuel_limit=fuel_limit, own_dir=world_dir, is_named=target.is_named)
         )
-        await _announce_world(address, output, share=share, was_running=world_task is None)
+        await _announce_world(address, output, share=share, was_running=world_task is None, quiet=quiet)
         stack.callback(session.flush_repeat_counts)
         jobs = [
             session.watch(sources, prune=prune),
@@ -186,7 +186,7 @@ async def _run_until_stopped(jobs: Sequence[Coroutine[Any, Any, Any]], world_tas
             raise result
 
 
-async def _announce_world(gateway: str, output: Output, *, share: bool, was_running: bool) -> None:
+async def _announce_world(gateway: str, output: Output, *, share: bool, was_running: bool, quiet: bool) -> None:
     """Share the world if requested. If this command has not started it, say which world is about to be changed."""
     if (world_dir := world_dir_for_gateway(gateway)) is None:
         return
@@ -196,6 +196,8 @@ async def _announce_world(gateway: str, output: Output, *, share: bool, was_runn
             print_json(links.document)
     if was_running and (world := local_world(world_dir)) is not None:
         message = f"deploying to the running world {world.name} at {gateway}, which stores its data in {world_dir}"
+        if not quiet and (state := await world_state_for_gateway(gateway)) and (link := web_link(state)):
+            message += f"\nopen the web UI: {link}"
         print_message(output, {"world": world.name, "gateway": gateway, "data": str(world_dir)}, message)
 
 
@@ -279,7 +281,7 @@ async def _run_dev_world(
             await supervisor_task
             raise NotAvailable("the world was stopped during startup")
         gateway = supervisor.state.gateway
-        print_message(output, {"gateway": gateway}, f"open the web UI: {gateway}")
+        print_message(output, {"gateway": gateway}, f"open the web UI: {web_link(supervisor.state) or gateway}")
         yield gateway, supervisor_task
     finally:
         supervisor.stop()

@@ -43,12 +43,12 @@ from agentworld_cli.world_view import (
     print_access,
     print_links,
     ticket_command,
+    web_link,
 )
 from agentworld_client.access.projects import is_copy, selected_world_dir
 from agentworld_control.conditions import NOT_BACKED_UP, WORLD_COPIED
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
-from agentworld_node.config_files import read_settings
 from agentworld_node.util.interpreter import check_interpreter
 from agentworld_supervisor.client import ControlClient
 from agentworld_supervisor.desired import ApplyResult, check_installed
@@ -85,7 +85,8 @@ def up(
     world, or else creates a minimal one. Stop the world with Ctrl-C or `agentworld down`; it resumes when you start it
     again with the same data directory.
 
-    Other machines have access only with --share, which also works for a world that is already running.
+    Clients need a token. The printed link contains the default one, and your own commands and agents find it by
+    themselves. Other machines have access only with --share, which also works for a world that is already running.
 
     Examples:
         agentworld up
@@ -196,12 +197,10 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         if is_announced or not state.is_up or state.describe_resources("Progressing"):
             return
         is_announced = True
-        # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
         log_file = world_dir / OUTPUT_FILE
-        is_logged = log_file.exists() and os.path.samestat(log_file.stat(), os.fstat(1))
-        _print_getting_started(
-            dataclasses.replace(state, shared={}) if is_logged else state, is_new=is_new, detached=False
-        )
+        # In the background, this output goes to a log file that users may pass on, and the links contain secrets.
+        if not (log_file.exists() and os.path.samestat(log_file.stat(), os.fstat(1))):
+            _print_getting_started(state, is_new=is_new, detached=False)
 
     supervisor = Supervisor(world_dir, port=port, on_state=show)
 
@@ -272,9 +271,9 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     """Print the addresses and paths of a running world, the commands to try next, and any share links."""
     if notice := native_notice():
         print_applied((), [notice])
-    if read_settings(WorldDir(Path(state.data)).settings_file).gateway.page:
-        hint = " (it asks for a token)" if state.access.get("anonymous") == "None" else ""
-        print_line(f"\nOpen the web UI: {state.gateway}{hint}\n")
+    if link := web_link(state):
+        needs_token = link == state.gateway and state.access.get("anonymous") == "None"
+        print_line(f"\nOpen the web UI: {link}{' (it asks for a token)' if needs_token else ''}\n")
     data, observe = shlex.quote(state.data), observe_command(state)
     print_pairs(
         f"World {state.world}",

@@ -26,6 +26,8 @@ from agentworld_cli.local_worlds import (
     world_dir_for_gateway,
 )
 from agentworld_cli.options import DEFAULT_GATEWAY
+from agentworld_client.access.links import split_link
+from agentworld_client.access.token_scope import environment_gateway
 from agentworld_client.errors import checked_addresses
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance.compiled_modules import find_manifest, is_script, read_object
@@ -67,7 +69,8 @@ def dev_world_dir(file: Path) -> Path:
 async def choose_target(files: Sequence[Path], gateway: str | None, *, port: int | None, fresh: bool) -> Target:
     """Choose the world for some files. Raises InvalidField if the options contradict each other or a running world."""
     own = local_world(dev_world_dir(files[0]))
-    if gateway and port is not None and gateway != os.environ.get("AGENTWORLD_GATEWAY"):
+    variable = environment_gateway()
+    if gateway and port is not None and gateway not in (variable, split_link(variable)[0].rstrip("/")):
         raise InvalidField("cannot be combined with --gateway", field="--port", remedy="omit one of them")
     if gateway and port is None:
         return _choose_named(gateway, own, fresh=fresh)

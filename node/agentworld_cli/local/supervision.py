@@ -9,6 +9,7 @@ from pathlib import Path
 from agentworld_node.storage.format_v1 import migration_notice, needs_migration
 from agentworld_node.util.logs import LogFormatter
 from agentworld_supervisor.access_secrets import claim_stored_secrets
+from agentworld_supervisor.access_store import claim_access_files
 from agentworld_supervisor.copies import break_hard_link, protect_original_backup
 from agentworld_supervisor.layout import data_dirs
 from agentworld_supervisor.lockfile import SupervisorLock, is_running
@@ -39,6 +40,7 @@ def clear_world(world_dir: Path) -> list[str]:
     lock.acquire()
     try:
         claim_stored_secrets(WorldDir(world_dir))
+        claim_access_files(world_dir)
         protect_original_backup(WorldDir(world_dir))
         return WorldDir(world_dir).clear()
     finally:

@@ -31,6 +31,7 @@ from agentworld_core.errors import (
     TooLarge,
 )
 from agentworld_core.ids import check_hash
+from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
 from agentworld_core.messages import (
     ActionEnvelope,
     BlockBundle,
@@ -49,7 +50,7 @@ from agentworld_node.alerts.service import AlertService
 from agentworld_node.alerts.sinks import alert_to_json
 from agentworld_node.api import requests
 from agentworld_node.api.action_socket import ACTION_SOCKETS, ActionSockets, action_socket
-from agentworld_node.api.connections import BoundedRunner, bounded_memory
+from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.descriptions import Descriptions, HiddenParts
 from agentworld_node.api.events import SSE, block_events, serve_events
 from agentworld_node.api.guard import Guard
@@ -574,9 +575,19 @@ async def time_(request: web.Request) -> web.Response:
         "beat": None if last is None else last.beat,
         "beat_postponed": node.executor.beat.is_postponed,
         "control": time_state.control or None,
+        "may_control": bool(time_state.control) and _may_control_time(request),
         "recording": time_state.recording,
     }
     return web.json_response(fields)
+
+
+def _may_control_time(request: web.Request) -> bool:
+    """Return whether the supervisor accepts a client's token. The page sends no other token to the control URL."""
+    client = connection_of(request).client
+    if client is None or client.is_guest:
+        return False
+    is_default = any((client.token_name, client.role.value) == (item.name, item.role) for item in DEFAULT_ACCESS.tokens)
+    return is_default or client.role is Role.INTERNAL
 
 
 async def peers(request: web.Request) -> web.Response:

@@ -1,11 +1,12 @@
 // Time controls (pause, step and speed) for a world that runs on this machine.
 //
-// Every viewer sees the pause state. Commands go to the supervisor, which only a browser on its own machine can reach.
+// Every viewer sees the pause state. Commands go to the supervisor, which only a browser on its own machine can reach,
+// and which accepts only the world's default token.
 
 import { inWords } from "./client.js";
 import { setClockStopped } from "./clock.js";
 import { $, el } from "./dom.js";
-import { get, session, sessionEvents } from "./session.js";
+import { currentToken, get, session, sessionEvents } from "./session.js";
 import { notify } from "./view.js";
 
 const POLL_INTERVAL_MS = 1000;
@@ -33,7 +34,8 @@ $("state").after(paceLabel);
 $("state").parentElement.after(controls);
 
 async function postToSupervisor(body) {
-  const response = await fetch(`${timeState.control}/v1/time`, { method: "POST", body: JSON.stringify(body) });
+  const headers = { Authorization: `Bearer ${currentToken()}` };
+  const response = await fetch(`${timeState.control}/v1/time`, { method: "POST", headers, body: JSON.stringify(body) });
   const result = await response.json();
   if (result.error) throw new Error(inWords(result.error));
   return result;
@@ -60,21 +62,25 @@ function render(state) {
   if (speedSelect.value !== String(timeState.speed)) speedSelect.value = timeState.speed;
 }
 
+function hideControls() {
+  controls.hidden = true;
+  probedSupervisor = null;
+}
+
 async function poll() {
   try {
     const counterBefore = commandCounter;
     const state = document.hidden ? null : await get("v1/time", undefined, { patience: 0 });
     if (state && commandCounter === counterBefore) render(state);
     if (state && !state.control) return; // this world has no time control, so stop polling
-    // The supervisor of a world with access control takes no commands from a page.
-    if (isLocal && !session.acceptsTokens && timeState.control && timeState.control !== probedSupervisor) {
+    if (state && !state.may_control) hideControls();
+    else if (isLocal && state && timeState.control && timeState.control !== probedSupervisor) {
       probedSupervisor = timeState.control;
       controls.hidden = !(await postToSupervisor({}).catch(() => null));
     }
   } catch {
     // No notice is needed, because the header already reports that the gateway is unreachable.
-    controls.hidden = true;
-    probedSupervisor = null;
+    hideControls();
   }
   setTimeout(poll, POLL_INTERVAL_MS);
 }
@@ -85,4 +91,5 @@ function startPolling() {
   else sessionEvents.addEventListener("change", startPolling, { once: true });
 }
 
+sessionEvents.addEventListener("signin", hideControls); // the new token must not reach the supervisor unchecked
 startPolling();

@@ -201,14 +201,9 @@ class FakePoller(StatusPoller):
             key_problems=(*folder.keys.problems, *chain.warnings.get(config.node_id, ())),
             progress=chain.progress.get(config.node_id, IDLE),
             alerts=chain.alerts.get(config.node_id, AlertsState()),
-            access_revision=self._access_revision(config.node_id),
+            access_revision=AccessPolicy.from_dict(json.loads(self._home.access_file.read_text())).revision,
             settings_revision=json.loads(self._home.settings_file.read_text())["revision"],
         )
-
-    def _access_revision(self, node_id: str) -> str:
-        if not self._fleet.protection[node_id]:
-            return ""
-        return AccessPolicy.from_dict(json.loads(self._home.access_file.read_text())).revision
 
 
 class FakeProcess:
