@@ -8,6 +8,7 @@ the reason, and the exit code is 1.
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import re
@@ -188,7 +189,7 @@ def main() -> int:
 
 @contextmanager
 def create_world(cluster: Cluster) -> Iterator[str]:
-    """Apply the example World, wait until it is Ready, and yield the URL of its gateway."""
+    """Apply the example World, wait until it is Ready, and yield its gateway's URL. The environment gets its token."""
     print_heading("Creating a World with four validators")
     manifest = ROOT / "examples/kubernetes/world.yaml"
     print(manifest.read_text(), end="")
@@ -196,7 +197,12 @@ def create_world(cluster: Cluster) -> Iterator[str]:
     cluster.wait("World is Ready", lambda: has_condition(cluster.get("aw", WORLD), "Ready"), seconds=300)
     cluster.kubectl("get", "aw", WORLD)
     cluster.kubectl("get", "leases")
+    secret = f"{WORLD}-token-default"
+    lookup = f"kubectl -n {NAMESPACE} get secret {secret} -o jsonpath='{{.data.token}}' | base64 -d"
+    print(f"\n$ export AGENTWORLD_TOKEN=$({lookup})", flush=True)
+    token = base64.b64decode(cluster.get("secret", secret)["data"]["token"]).decode()
     with cluster.gateway() as url:
+        os.environ.update(AGENTWORLD_GATEWAY=url, AGENTWORLD_TOKEN=token)
         yield url
 
 

@@ -186,8 +186,7 @@ metrics:
     labels: {}
   podMonitor:
     # -- Create a PodMonitor for the nodes of all worlds. Requires the Prometheus Operator. Prometheus can reach the
-    # validators, and the nodes of a World with TLS, tokens or closed peers, only if you also add it to
-    # `networkPolicy.nodeMetricsFrom`.
+    # nodes only if you also add it to `networkPolicy.nodeMetricsFrom`.
     enabled: false
     # -- Interval at which Prometheus scrapes the nodes.
     interval: 30s

@@ -25,8 +25,15 @@ spec:
           envFrom: [{configMapRef: {name: audit}}]
           env:
             - {name: PARTS, value: "4"}  # equal to `completions`
-            - {name: AGENTWORLD_GATEWAY, value: "http://aurora-gateway:8080"}
+            - {name: AGENTWORLD_GATEWAY, valueFrom: {secretKeyRef: {name: aurora-token-default, key: gateway}}}
+            - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
+            - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}  # read only if the World has TLS
           resources:
             requests: {cpu: 100m, memory: 256Mi}
             limits: {cpu: "4", memory: 2Gi}  # each pod starts as many jobs as its limits allow
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: gateway, mountPath: /gateway, readOnly: true}
+      volumes:
+        - name: gateway
+          secret: {secretName: aurora-token-default}

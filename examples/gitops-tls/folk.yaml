@@ -1,4 +1,4 @@
-# One Secret has the address, the token and the CA. The agents read the last two from files, so they follow a rotation.
+# The agents switch to the Secret of their own token, which has the HTTPS address and the CA.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -9,13 +9,7 @@ spec:
       containers:
         - name: folk
           env:
-            - name: AGENTWORLD_GATEWAY
-              value: null
-              valueFrom: {secretKeyRef: {name: town-token-folk, key: gateway}}
-            - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
-            - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}
-          volumeMounts:
-            - {name: gateway, mountPath: /gateway, readOnly: true}
+            - {name: AGENTWORLD_GATEWAY, valueFrom: {secretKeyRef: {name: town-token-folk}}}
       volumes:
         - name: gateway
           secret: {secretName: town-token-folk}

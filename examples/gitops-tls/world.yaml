@@ -6,8 +6,5 @@ spec:
   gateway:
     tls: {}  # the operator generates a CA and a certificate, and renews both
     access:
-      anonymous: None
       tokens:
         - {name: folk, role: Submit, generation: 1}  # generated in the Secret town-token-folk; increase generation to rotate
-  network:
-    peers: Members

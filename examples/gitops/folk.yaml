@@ -13,7 +13,6 @@ spec:
       labels: {app.kubernetes.io/name: folk}
       annotations:
         kubectl.kubernetes.io/default-container: folk
-        world: town  # kustomize updates this name if an overlay renames the World
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -24,8 +23,9 @@ spec:
           image: agent-world/node
           command: [tini, --, python, /app/folk.py, --wait]
           env:
-            - {name: WORLD, valueFrom: {fieldRef: {fieldPath: "metadata.annotations['world']"}}}
-            - {name: AGENTWORLD_GATEWAY, value: "http://$(WORLD)-gateway:8080"}
+            - {name: AGENTWORLD_GATEWAY, valueFrom: {secretKeyRef: {name: town-token-default, key: gateway}}}
+            - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
+            - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}  # read only if the World has TLS
             - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
           resources:
             requests: {cpu: 20m, memory: 64Mi}
@@ -36,9 +36,12 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: source, mountPath: /app, readOnly: true}
+            - {name: gateway, mountPath: /gateway, readOnly: true}
             - {name: keys, mountPath: /keys, readOnly: true}
       volumes:
         - name: source
           configMap: {name: folk-src}
+        - name: gateway
+          secret: {secretName: town-token-default}
         - name: keys
           secret: {secretName: town-folk}

@@ -44,7 +44,6 @@ nameReference:
       - {group: agentworld.dev, kind: MembershipKey, path: spec/world}
       - {group: agentworld.dev, kind: WorldModule, path: spec/world}
       - {group: agentworld.dev, kind: AgentKey, path: spec/world}
-      - {group: apps, kind: Deployment, path: spec/template/metadata/annotations/world}  # see folk.yaml
   - kind: Validator
     group: agentworld.dev
     fieldSpecs:

@@ -1,4 +1,4 @@
-# A World for production, with TLS, tokens, a closed peer network and an Ingress. It also has custom resource limits,
+# A World for production, with TLS, a token for each kind of client, and an Ingress. It also has custom resource limits,
 # timings and scheduling, three governance keys, and one manually created Validator.
 # The Ingress needs a certificate in the Secret borealis-public-tls, for example from cert-manager.
 apiVersion: agentworld.dev/v1alpha1
@@ -55,7 +55,6 @@ spec:
     tls: {}  # generated; for your own certificate, set secretRef: {name: borealis-tls}
     # The operator generates the Secrets borealis-token-agents and borealis-token-auditors.
     access:
-      anonymous: None
       tokens:
         - {name: agents, role: Submit}
         - {name: auditors, role: Read}
@@ -79,7 +78,6 @@ spec:
       type: NodePort
   # Add the peer id of each external observer to allowedPeers.
   network:
-    peers: Members
     allowedPeers: []
   # Two of the three governance keys must sign every membership change and every key revocation.
   governance:

@@ -73,16 +73,14 @@ def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> 
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
 
 
-@pytest.mark.parametrize(
-    ("spec", "expected"),
-    [({}, ("http", 8080)), ({"gateway": {"access": {}}}, ("https", 8081))],
-    ids=["unprotected", "protected"],
-)
-def test_pod_monitor_scrapes_each_pod_once(render: Render, spec: dict[str, Any], expected: tuple[str, int]) -> None:
-    topology, image = plan_world(world("aurora", **spec), [], []), Image(reference="node:1")
+@pytest.mark.parametrize(("is_current", "expected"), [(True, ("https", 8081)), (False, ("http", 8080))])
+def test_pod_monitor_scrapes_each_pod_once(render: Render, is_current: bool, expected: tuple[str, int]) -> None:
+    topology, image = plan_world(world("aurora"), [], []), Image(reference="node:1")
     validator = validator_pod(topology, topology.members[0], image, claim="data")
     for pod in (validator, follower_deployment(topology, "gateway", image)["spec"]["template"]):
         ports = {port["name"]: port["containerPort"] for port in pod["spec"]["containers"][0]["ports"]}
+        if not is_current:  # a pod of an open World of 0.6.0
+            del ports["internal"], pod["metadata"]["labels"]["agentworld.dev/protected"]
         targets = [
             (endpoint.get("scheme", "http"), ports[endpoint["port"]])
             for endpoint in only(render("metrics"), "PodMonitor")["spec"]["podMetricsEndpoints"]

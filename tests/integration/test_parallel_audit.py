@@ -150,7 +150,7 @@ def test_the_parts_of_the_example_job_add_up(data, chain) -> None:
     job = yaml.safe_load((readme.ROOT / "examples/audit/job.yaml").read_text())["spec"]
     (container,) = job["template"]["spec"]["containers"]
     script = container["command"][-1].replace("agentworld verify", f"{' '.join(CLI)} verify {data}")
-    settings = os.environ | {item["name"]: item["value"] for item in container["env"]}
+    settings = os.environ | {item["name"]: item["value"] for item in container["env"] if "value" in item}
     settings |= {"GENESIS": chain.state.genesis_hash, "HEIGHT": str(HEIGHT)}
     parts = [
         json.loads(subprocess.check_output(["sh", "-c", f"JOB_COMPLETION_INDEX={index}; {script}"], env=settings))

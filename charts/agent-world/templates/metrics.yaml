@@ -57,6 +57,7 @@ spec:
         operator: Exists
   podTargetLabels: [agentworld.dev/world]
   podMetricsEndpoints:
+    # A pod of 0.6.0 may have no internal port. Without this endpoint, it would count as lost until it is replaced.
     - port: http
       path: /metrics
       interval: {{ .interval }}
@@ -65,7 +66,7 @@ spec:
         - action: drop
           sourceLabels: [__meta_kubernetes_pod_label_agentworld_dev_protected]
           regex: "true"
-    # Only protected pods have this port. Its certificate is self-signed, and the scrape sends no credentials.
+    # The certificate of this port is self-signed, and the scrape sends no credentials.
     - port: internal
       scheme: https
       tlsConfig:

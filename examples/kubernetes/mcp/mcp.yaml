@@ -28,7 +28,9 @@ spec:
             - --tokens=/tokens
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: AGENTWORLD_GATEWAY, value: "http://aurora-gateway:8080"}
+            - {name: AGENTWORLD_GATEWAY, valueFrom: {secretKeyRef: {name: aurora-token-default, key: gateway}}}
+            - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
+            - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}  # read only if the World has TLS
             - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
           ports:
             - {name: http, containerPort: 8000}
@@ -44,9 +46,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
+            - {name: gateway, mountPath: /gateway, readOnly: true}
             - {name: keys, mountPath: /keys, readOnly: true}
             - {name: tokens, mountPath: /tokens, readOnly: true}
       volumes:
+        - name: gateway
+          secret: {secretName: aurora-token-default}
         - name: keys
           secret: {secretName: aurora-models}  # listed in the World's spec.agentKeySecrets
         - name: tokens

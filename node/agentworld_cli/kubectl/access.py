@@ -86,7 +86,7 @@ def connect_to_pod(kubectl: Kubectl, access: PodAccess) -> Iterator[str]:
 
 
 def _internal_port(pod: Mapping[str, Any]) -> int | None:
-    """Return the internal port of a pod, or None if its node is not protected."""
+    """Return the internal port of a pod, or None for a pod of 0.6.0 that serves everything on its client port."""
     containers = (pod.get("spec") or {}).get("containers") or ()
     ports = [port for item in containers if item["name"] == "node" for port in item.get("ports") or ()]
     return next((int(port["containerPort"]) for port in ports if port.get("name") == "internal"), None)
@@ -115,13 +115,12 @@ class SecretReader:
 
 
 def _find_client_access(secrets: SecretReader, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
-    name, gateway = world["metadata"]["name"], world["spec"].get("gateway") or {}
-    status = (world.get("status") or {}).get("access")
+    name, status = world["metadata"]["name"], (world.get("status") or {}).get("access")
     describe = secrets.kubectl.format_command(f"describe aw {name}")
-    if status is None and (gateway.get("tls") is not None or gateway.get("access") is not None):
+    if not status:
         message = f"the operator has not reported the certificate and the tokens of {name} yet"
         raise NotAvailable(message, remedy=f"run `{describe}` to see why")
-    status, tls = status or {}, None
+    tls = None
     if (certificate := status.get("certificate")) is not None:
         if not certificate.get("fingerprint"):
             message = f"{name} has no usable certificate, so its client port accepts no connections"

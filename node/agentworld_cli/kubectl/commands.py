@@ -100,7 +100,7 @@ async def status(
 ) -> Answer:
     """Show the status of a World and its nodes, like `agentworld status` for a local world.
 
-    For a World with TLS or tokens, the credentials are read from its Secrets, as for `kubectl agentworld run`.
+    The credentials are read from its Secrets, as for `kubectl agentworld run`.
 
     Examples:
         kubectl agentworld status aurora -n worlds
@@ -157,9 +157,9 @@ def run(
 ) -> None:
     """Run an `agentworld` command on this machine against a World, through a port forward.
 
-    For a World with TLS or tokens, the command uses the node's internal port if you may read the Secret WORLD-internal.
-    That port also serves the audit log, peers and governance. Otherwise it uses the client port, with AGENTWORLD_TOKEN
-    or the strongest token whose Secret you may read. It needs no CA file.
+    The command uses the node's internal port if you may read the Secret WORLD-internal. That port also serves the audit
+    log, peers and governance. Otherwise it uses the client port, with AGENTWORLD_TOKEN or the strongest token whose
+    Secret you may read. It needs no CA file.
 
     Examples:
         kubectl agentworld run aurora -- verify
@@ -202,8 +202,8 @@ def ui(
 ) -> None:
     """Print a link to a World's web UI, and forward a local port to it until Ctrl-C.
 
-    For a World with tokens, the link contains AGENTWORLD_TOKEN or the strongest token whose Secret you may read, so do
-    not pass it on. With TLS, the browser warns that the certificate is for another host name.
+    The link contains AGENTWORLD_TOKEN or the strongest token whose Secret you may read, so do not pass it on. With TLS,
+    the browser warns about a certificate that it cannot verify.
 
     Examples:
         kubectl agentworld ui aurora
