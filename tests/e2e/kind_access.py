@@ -34,6 +34,19 @@ def create_node_port_service(owner: Body, *, selector: dict[str, str], port: int
     }
 
 
+def create_host_policy(service: Body, host_address: str) -> Body:
+    """Return a NetworkPolicy that admits this machine to the pods of such a Service, as the local provider does."""
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": service["metadata"],
+        "spec": {
+            "podSelector": {"matchLabels": service["spec"]["selector"]},
+            "ingress": [{"from": [{"ipBlock": {"cidr": f"{host_address}/32"}}]}],
+        },
+    }
+
+
 def node_port_url(service: Body, node: Body) -> str:
     """Return the URL of a NodePort Service on a Kubernetes node."""
     address = next(item["address"] for item in node["status"]["addresses"] if item["type"] == "InternalIP")

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import base64
+import http.client
 import json
 import os
 import re
 import shlex
 import signal
+import ssl
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,6 +23,8 @@ from typing import Any
 
 import yaml
 
+from agentworld_client.access.credentials import Credentials, internal_credentials, register_credentials
+from agentworld_core.access import InternalKey
 from localcluster.cli import provider_for
 from localcluster.images import add_name
 from localcluster.processes import signal_process
@@ -227,6 +232,7 @@ class Namespace:
     def __init__(self, cluster: Cluster, name: str):
         self.cluster = cluster
         self.name = name
+        self._node_port_urls: dict[str, str] = {}
 
     def create(self) -> None:
         """Create the namespace and wait for its default ServiceAccount, without which pods are rejected."""
@@ -260,15 +266,24 @@ class Namespace:
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
     def pod_url(self, pod: Body) -> str:
-        """Return a URL of a node's pod that this machine can reach. On kind, the pod's labels must be unique."""
+        """Return a URL of a node's internal port that this machine can reach. On kind, the pod's labels must be unique.
+
+        A pod of 0.6.0 may have no such port, and then serves every route on its client port.
+        """
+        ports = {row["name"]: row["containerPort"] for row in own_container(pod)["ports"]}
+        scheme, port = ("https", ports["internal"]) if "internal" in ports else ("http", ports["http"])
         if self.cluster.provider == "kind":
-            return self._node_port_url(pod, selector=pod["metadata"]["labels"], port=8080)
-        return f"http://{pod['status']['podIP']}:8080"
+            return self._node_port_url(pod, selector=pod["metadata"]["labels"], port=port).replace("http", scheme)
+        return f"{scheme}://{pod['status']['podIP']}:{port}"
 
     def _node_port_url(self, owner: Body, *, selector: dict[str, str], port: int | str) -> str:
-        service = kind_access.create_node_port_service(owner, selector=selector, port=port)
-        self.apply(service)
-        return kind_access.node_port_url(self.get("service", service["metadata"]["name"]), self.cluster.first_machine())
+        uid = owner["metadata"]["uid"]
+        if uid not in self._node_port_urls:
+            service = kind_access.create_node_port_service(owner, selector=selector, port=port)
+            self.apply(service, kind_access.create_host_policy(service, self.cluster.host_address()))
+            stored = self.get("service", service["metadata"]["name"])
+            self._node_port_urls[uid] = kind_access.node_port_url(stored, self.cluster.first_machine())
+        return self._node_port_urls[uid]
 
     def patch(self, kind: str, name: str, spec: Body) -> None:
         """Merge-patch an object's spec."""
@@ -328,7 +343,10 @@ class Namespace:
 
 
 class RunningWorld:
-    """A World in a namespace, as a user sees it through kubectl and the nodes' HTTP API."""
+    """A World in a namespace, as a user sees it through kubectl and the nodes' HTTP API.
+
+    The clients of this process present the World's credentials at each URL that a method returns.
+    """
 
     def __init__(self, namespace: Namespace, name: str):
         self.namespace = namespace
@@ -378,12 +396,28 @@ class RunningWorld:
         return sorted(pod["metadata"]["name"] for pod in self.namespace.find("pods", selector))
 
     def node(self, pod: str) -> Body:
-        """Return a node's /v1/status through the API server's proxy, or an empty dict if it does not respond."""
-        path = f"/api/v1/namespaces/{self.namespace.name}/pods/{pod}:8080/proxy/v1/status"
+        """Return a node's /v1/status, or an empty dict if it does not respond."""
         try:
-            return self.namespace.cluster.api.read(path)
+            resource = self.namespace.get("pod", pod)
+            if not resource["status"].get("podIP"):
+                return {}
+            url = self.namespace.pod_url(resource)
+            token = self._internal_key().token if url.startswith("https:") else ""
         except CommandFailed:
             return {}
+        return dict(json.loads(_fetch(f"{url}/v1/status", token=token) or "{}"))
+
+    def _internal_key(self) -> InternalKey:
+        return InternalKey(self.namespace.read_secret(f"{self.name}-internal", "key"))
+
+    def token(self) -> str:
+        """Return the World's default token."""
+        return self.namespace.read_secret(f"{self.name}-token-default")
+
+    def with_token(self, url: str) -> str:
+        """Let the clients of this process present the default token at a URL, and return the URL."""
+        register_credentials(url, Credentials(token=self.token()))
+        return url
 
     def nodes(self) -> dict[str, Body]:
         """Return the /v1/status of every validator, by pod name."""
@@ -434,14 +468,17 @@ class RunningWorld:
         return signal_pod(self.namespace.get("pod", pod), number)
 
     def urls(self, *, gateways: bool = False) -> dict[str, str]:
-        """Return the direct URL of each validator pod, or with ``gateways`` of all the world's pods, by name."""
+        """Return the URL of the internal port of each validator, or with ``gateways`` of all nodes, by pod name."""
         which = "" if gateways else ",agentworld.dev/validator"
         pods = self.namespace.find("pods", f"agentworld.dev/world={self.name}{which}")
-        return {pod["metadata"]["name"]: self.namespace.pod_url(pod) for pod in pods if pod["status"].get("podIP")}
+        urls = {pod["metadata"]["name"]: self.namespace.pod_url(pod) for pod in pods if pod["status"].get("podIP")}
+        for url in urls.values():
+            register_credentials(url, internal_credentials(self._internal_key()))
+        return urls
 
     def gateway_url(self) -> str:
         """Return a URL of the gateway's Service that does not go through the API server."""
-        return self.namespace.service_url(f"{self.name}-gateway")
+        return self.with_token(self.namespace.service_url(f"{self.name}-gateway"))
 
     def transfer(self, target: str) -> None:
         """Request a leader transfer to ``target`` by annotating the World."""
@@ -461,7 +498,7 @@ class RunningWorld:
                 line = process.stdout.readline()
                 port = re.search(r"127\.0\.0\.1:(\d+)", line)
                 assert port is not None, f"port-forward said {line!r}"
-                yield f"http://127.0.0.1:{port.group(1)}"
+                yield self.with_token(f"http://127.0.0.1:{port.group(1)}")
             finally:
                 os.killpg(process.pid, signal.SIGTERM)
 
@@ -489,13 +526,24 @@ def in_sync(node: Body) -> bool:
 
 def metrics(url: str) -> dict[str, float]:
     """Scrape a node's metrics once and return them by series, or an empty dict if it does not respond."""
-    try:
-        with urllib.request.urlopen(f"{url}/metrics", timeout=5) as answer:
-            lines = answer.read().decode().splitlines()
-    except OSError:
-        return {}
+    lines = _fetch(f"{url}/metrics").splitlines()
     series = (line.rpartition(" ") for line in lines if not line.startswith("#"))
     return {name: float(value) for name, _, value in series}
+
+
+def _fetch(url: str, *, token: str = "") -> str:
+    """Return the text at a URL, or an empty string if the request fails. Any certificate is accepted."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    try:
+        with urllib.request.urlopen(request, timeout=5, context=context) as answer:
+            return str(answer.read().decode())
+    except urllib.error.HTTPError as error:
+        error.close()
+    except (OSError, http.client.HTTPException):
+        pass
+    return ""
 
 
 def world(name: str, **spec: Any) -> Body:

@@ -45,7 +45,7 @@ class Prometheus:
 
 @contextmanager
 def running_prometheus(cluster: Cluster, folder: Path, *, namespace: str) -> Iterator[Prometheus]:
-    """Run a Prometheus that scrapes the operator, and the unprotected Worlds of one namespace."""
+    """Run a Prometheus that scrapes the operator, and the Worlds of one namespace."""
     config, log = folder / "prometheus.json", folder / "prometheus.log"
     config.write_text(json.dumps(_build_config(cluster.tool("kubeconfig").strip(), namespace)))
     address = f"127.0.0.1:{free_port()}"
@@ -94,6 +94,7 @@ def _build_config(kubeconfig: str, namespace: str) -> Body:
         "rule_files": [f"{CHART}/files/alerts.yaml"],
         "scrape_configs": [
             job("operator", pods_of=SYSTEM, port="probes"),
-            job("nodes", pods_of=namespace, port="http"),
+            job("nodes", pods_of=namespace, port="internal")
+            | {"scheme": "https", "tls_config": {"insecure_skip_verify": True}},
         ],
     }

@@ -15,9 +15,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from agentworld_client.access.credentials import find_credentials
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.manifests.resources import API_VERSION, parse_manifest
 from agentworld_core.membership.drafts import Draft, read_draft
@@ -84,7 +86,11 @@ class RealCluster(ControlPlane):
 
     @property
     def url(self) -> str:
-        return f"http://{self.namespace.get('service', 'clients')['spec']['clusterIP']}:8080"
+        """The URL for clients. Reading it gives them the current token, which changes when the World is recreated."""
+        url = self.namespace.service_url("clients")
+        with suppress(CommandFailed):  # the World is deleted, with the Secret of its token
+            self.world.with_token(url)
+        return url
 
     # The user's access
 
@@ -143,6 +149,7 @@ class RealCluster(ControlPlane):
         # The words before "kubectl" set the path and the kubeconfig.
         shell = [*self.namespace.cluster.kubectl_command[:-1], "sh", "-c"]
         environment = {"AGENTWORLD_GATEWAY": self.url, "HOME": str(self._folder)}
+        environment["AGENTWORLD_TOKEN"] = find_credentials(self.url).token
         for command, holder in requests.items():
             key_file = self._folder / "KEY.pem"
             key_file.write_bytes(holder.pem())
@@ -178,6 +185,7 @@ class RealCluster(ControlPlane):
     async def wait(self, steps: int) -> None:
         for _ in range(steps):
             await asyncio.sleep(STEP_SECONDS)
+            _ = self.url  # a running load follows a new token
             self.on_poll()
 
     async def settle(self, *, sign: Callable[[], None] | None = None) -> None:

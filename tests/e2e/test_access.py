@@ -1,4 +1,4 @@
-"""TLS, tokens and a closed peer network on Kubernetes: turned on, renewed, rotated and revoked under load."""
+"""TLS and tokens on Kubernetes: turned on, renewed, rotated and revoked under load."""
 
 from __future__ import annotations
 
@@ -41,9 +41,11 @@ class Vault(RunningWorld):
 
     def __init__(self, namespace: Namespace, directory: Path):
         super().__init__(namespace, "vault")
-        namespace.apply(world("vault", validators={"replicas": 4}))
+        namespace.write_secret("bot", {"token": f"{BOT}\n"})
+        namespace.write_secret("auditor", {"token": AUDITOR})
+        namespace.apply(world("vault", validators={"replicas": 4}, gateway={"access": {"tokens": TOKENS}}))
         self.wait_ready()
-        self.plain_url = self.gateway_url()
+        self.plain_url = namespace.service_url("vault-gateway")
         self.url = self.plain_url.replace("http:", "https:")
         self.host, self.port = str(urlsplit(self.url).hostname), int(urlsplit(self.url).port or 0)
         self.directory, self.authority, self.ca_file = directory, Authority(), directory / "ca.crt"
@@ -69,7 +71,7 @@ class Vault(RunningWorld):
         players = {"issuer": issuer, "audience": "vault", "claims": {"kubernetes.io.namespace": self.namespace.name}}
         access = {"tokens": [*TOKENS, team], "players": players}
         gateway = {"tls": {"secretRef": {"name": "vault-tls"}}, "access": access}
-        self.namespace.patch("aw", "vault", {"gateway": gateway, "network": {"peers": "Members"}})
+        self.namespace.patch("aw", "vault", {"gateway": gateway})
 
     def wait_applied(self) -> float:
         return self.wait(
@@ -157,12 +159,10 @@ def assert_traefik_carries_requests_sockets_and_streams(vault: Vault) -> None:
         assert traefik.requests().count(("GET", "/v1/events")) == 1, "the stream was cut"
 
 
-def test_protection_renewal_rotation_and_revocation_under_load(
+def test_tls_renewal_rotation_and_revocation_under_load(
     namespace: Namespace, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     vault = Vault(namespace, tmp_path)
-    vault.namespace.write_secret("bot", {"token": f"{BOT}\n"})
-    vault.namespace.write_secret("auditor", {"token": AUDITOR})
     vault.issue_certificate()
 
     with Traffic(f"{vault.url},{vault.plain_url}", token=BOT, ca_file=vault.ca_file) as patient:
@@ -237,7 +237,7 @@ def test_protection_renewal_rotation_and_revocation_under_load(
     assert "PRIVATE KEY" not in text
     with capsys.disabled():
         print(
-            f" protected in {rollout_seconds:.0f} s, renewed in {renewal_seconds:.1f} s, revoked in"
+            f" TLS in {rollout_seconds:.0f} s, renewed in {renewal_seconds:.1f} s, revoked in"
             f" {revocation_seconds:.1f} s by the World and {stream_seconds:.1f} s by a Secret (on an open stream),"
             f" {len(patient.committed) + len(strict.committed)} actions ",
             end="",

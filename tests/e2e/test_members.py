@@ -160,7 +160,9 @@ class KeyHolders:
         kubectl = folder / "bin/kubectl"
         kubectl.parent.mkdir()
         command = shlex.join([*namespace.cluster.kubectl_command, "-n", namespace.name])
-        kubectl.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        # kubectl accepts no option before the name of a plugin. The plugin calls this script in turn.
+        plugin = '[ "$1" = agentworld ] && shift && exec kubectl-agentworld "$@"'
+        kubectl.write_text(f'#!/bin/sh\n{plugin}\nexec {command} "$@"\n')
         kubectl.chmod(0o755)
         path = f"{kubectl.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         self._environment = {**os.environ, "PATH": path}
@@ -169,11 +171,12 @@ class KeyHolders:
         """Return the first shell block of the page that contains ``command``."""
         return next(block for block in self._blocks if command in block)
 
-    def run_script(self, script: str, *, gateway: str = "") -> None:
-        """Run a bash script with AGENTWORLD_GATEWAY set to ``gateway``, and assert that it succeeds."""
-        environment = {**self._environment, "AGENTWORLD_GATEWAY": gateway}
+    def run_script(self, script: str) -> None:
+        """Run a bash script, and assert that it succeeds."""
         command = ["bash", "-euo", "pipefail", "-c", script]
-        done = subprocess.run(command, cwd=self._folder, env=environment, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            command, cwd=self._folder, env=self._environment, capture_output=True, text=True, check=False
+        )
         assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
 
     def key(self, name: str) -> Ed25519Signer:
@@ -220,17 +223,14 @@ def test_two_of_three_offline_governance_keys_sign_genesis_directory_and_revocat
     # Rotate eve's key. The other two sign separate copies of the directory, which are submitted together.
     namespace.apply(governance_key("eve", holders.key("new").public_key, generation=2))
     aurora.wait("the directory waits", lambda: "directory epoch 2" in missing_signatures(aurora))
-    node = aurora.urls()["aurora-0"]
     take, apart = in_place.splitlines()[0], holders.documented("governance submit directory-2.cbor copy.cbor")
     apart = apart.replace("eve", "bob")
-    holders.run_script(f"{take}\ncp directory-2.cbor copy.cbor\n{apart}", gateway=node)
+    holders.run_script(f"{take}\ncp directory-2.cbor copy.cbor\n{apart}")
     aurora.wait("it is in force", lambda: aurora.status["directory"]["epoch"] == 2)
 
     # The new key is valid: it co-signs the revocation of the old one.
     old = holders.key("eve").key_id
-    prepare = f"agentworld governance prepare revoke {old} --reason lost --out old.cbor"
-    sign = [f"agentworld governance sign old.cbor --key {name}.pem" for name in ("bob", "new")]
-    holders.run_script("\n".join([prepare, *sign, "agentworld governance submit old.cbor"]), gateway=node)
+    holders.run_script(holders.documented("governance prepare revoke").replace("KEY_ID", old).replace("ada", "new"))
     aurora.wait("it is revoked", lambda: aurora.node("aurora-0").get("revocations", {}).get("key_ids") == [old])
     private = [item["metadata"]["name"] for item in namespace.find("secrets") if "private.pem" in item["data"]]
     assert private == ["aurora-0-g1"]

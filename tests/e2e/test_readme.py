@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
@@ -16,7 +17,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from tests import readme
 from tests.e2e.alertmanager import ALERTMANAGER, load_alertmanager
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until
+from tests.e2e.api_reader import CommandFailed
+from tests.e2e.kube import IMAGES, TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, own_container, wait_until
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import commit
 
@@ -24,6 +26,19 @@ VALIDATOR = "aurora-0"
 KEY_ID = re.compile(r"\b[0-9a-f]{32}\b")
 # Values that differ from run to run, by column, with the form that they must still have.
 VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "LEADER": r"aurora-\d", "HOLDER": r"aurora-\d"}
+PRINT_REACHABLE = """
+import socket, sys
+from concurrent.futures import ThreadPoolExecutor
+
+def try_address(address):
+    try:
+        socket.create_connection(tuple(address.split(":")), timeout=4).close()
+    except (TimeoutError, ConnectionRefusedError):
+        return ""
+    return address
+
+print(*ThreadPoolExecutor(32).map(try_address, sys.argv[1:]))
+"""
 
 
 def stable_values(output: str) -> list[list[str]]:
@@ -36,8 +51,8 @@ def stable_values(output: str) -> list[list[str]]:
     return rows
 
 
-def run_commands(namespace: Namespace, heading: str) -> None:
-    namespace.cluster.shell(readme.code_block(heading, "sh"), namespace=namespace.name)
+def run_commands(namespace: Namespace, heading: str) -> str:
+    return namespace.cluster.shell(readme.code_block(heading, "sh"), namespace=namespace.name)
 
 
 async def catch_fish(url: str) -> None:
@@ -66,15 +81,53 @@ def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
     return output
 
 
+def start_visitor(namespace: Namespace) -> Callable[..., str]:
+    """Start a pod without any credentials, and return a function that runs a command in it."""
+    security = {
+        "runAsNonRoot": True,
+        "allowPrivilegeEscalation": False,
+        "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+    container = {"name": "visitor", "image": IMAGES["node"], "command": ["sleep", "3600"], "securityContext": security}
+    spec = {"containers": [container], "terminationGracePeriodSeconds": 0}
+    namespace.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "visitor"}, "spec": spec})
+    namespace.kubectl("wait", "pod/visitor", "--for=condition=Ready", f"--timeout={TIMEOUT_SECONDS}s")
+    return partial(namespace.kubectl, "exec", "visitor", "-c", "visitor", "--")
+
+
+def assert_strangers_stay_out(aurora: RunningWorld) -> None:
+    """A pod of the World's namespace reaches only the gateway, which refuses it. Another team's reaches nothing."""
+    own, other = aurora.namespace, Namespace(aurora.namespace.cluster, "other-team")
+    other.create()
+    neighbor, stranger = start_visitor(own), start_visitor(other)
+    with pytest.raises(CommandFailed, match="aurora-token-default"):
+        neighbor("agentworld", "submit", "--gateway", "http://aurora-gateway:8080", "lake.fish", "fish=97")
+
+    if own.cluster.provider == "local":  # whether kind enforces NetworkPolicies depends on the kernel
+        nodes = own.find("pods", "app.kubernetes.io/component in (validator,gateway)")
+        (gateway,) = own.find("pods", "app.kubernetes.io/component=gateway")
+        service = f"aurora-gateway.{own.name}.svc:8080"
+        ports = [
+            (pod["status"]["podIP"], port["containerPort"]) for pod in nodes for port in own_container(pod)["ports"]
+        ]
+        connect = ("python", "-c", PRINT_REACHABLE, service, *(f"{address}:{port}" for address, port in ports))
+        assert neighbor(*connect).split() == [service, f"{gateway['status']['podIP']}:8080"]
+        assert stranger(*connect).split() == []
+    own.cluster.kubectl("delete", "namespace", other.name, "--wait=false")
+
+
 def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
     aurora = RunningWorld(namespace, "aurora")
-    run_commands(namespace, "Create a world")
+    link = run_commands(namespace, "Create a world").splitlines()[-1]
     assert namespace.is_true("world", "aurora", "Ready")
+    assert link == f"http://127.0.0.1:8080/#token={aurora.token()}"
     check_output(namespace, "Create a world")
     aurora.wait_ready()
     url, pods = aurora.gateway_url(), aurora.pod_identities()
     old_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
     asyncio.run(catch_fish(url))
+    assert_strangers_stay_out(aurora)
 
     run_commands(namespace, "Rotate a key")
     new_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]

@@ -1,18 +1,22 @@
-"""Upgrade the chart from the previous release while a World is under load, and from an older one with a stop."""
+"""Upgrade the chart from the previous release while Worlds are under load, and from an older one with a stop."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import AgentWorldError
 from tests.authority import Authority
 from tests.e2e.kube import (
     IMAGES,
@@ -22,13 +26,16 @@ from tests.e2e.kube import (
     VERSION,
     Cluster,
     Namespace,
+    RunningWorld,
     mirrored,
     own_container,
+    world,
 )
 from tests.e2e.plugin import run_plugin
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.test_restore import PORT
 from tests.e2e.test_roll import uids, wait_rolled
+from tests.e2e.test_world import verify
 from tests.e2e.town import BackedUpTown, Town
 from tests.e2e.traffic import Traffic, assert_in_order
 from tests.integration.buckets import serving
@@ -69,10 +76,11 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
 
 
 class ReleasedTown(BackedUpTown):
-    """The town with the TLS overlay of a release, which needs a certificate in the Secret town-tls."""
+    """The town with the manifests of a release, which need a certificate in the Secret town-tls."""
 
-    def use_overlay_of(self, release: Path) -> None:
-        shutil.copytree(release / "examples/gitops-tls", self.repository / "gitops-tls", dirs_exist_ok=True)
+    def use_examples_of(self, release: Path) -> None:
+        for example in ("gitops", "gitops-tls"):
+            shutil.copytree(release / "examples" / example, self.repository / example, dirs_exist_ok=True)
 
     def deploy_certificate(self) -> str:
         authority = Authority()
@@ -91,15 +99,15 @@ class ReleasedTown(BackedUpTown):
 
 
 @pytest.fixture
-def protected_town(old_cluster: Cluster, release: Path, commit: str, tmp_path: Path) -> Iterator[BackedUpTown]:
+def released_town(old_cluster: Cluster, release: Path, commit: str, tmp_path: Path) -> Iterator[BackedUpTown]:
     """A town of the release with four validators, TLS, tokens, players and a backup. Its agents keep the old image."""
     namespace, host = Namespace(old_cluster, "upgrade"), old_cluster.host_address()
     namespace.create()
     with serving(tmp_path / "store", PORT, host=host):
         town = ReleasedTown(namespace, tmp_path / "repository", endpoint=f"http://{host}:{PORT}")
-        town.use_overlay_of(release)
+        town.use_examples_of(release)
         town.commit(WORLD, "replicas: 1", "replicas: 4")
-        town.commit("gitops/kustomization.yaml", f"newTag: {VERSION}", f"newTag: {commit}")
+        town.commit("gitops/kustomization.yaml", "newTag: ", f"newTag: {commit}}}  # ")
         town.commit("gitops-tls/world.yaml", "      tokens:", "      players: {}\n      tokens:")
         town.deploy()
         town.wait_module()
@@ -118,16 +126,16 @@ def print_ticket(town: Town, release: Path, directory: Path) -> str:
     return json.loads(output)["tickets"][0]["token"]
 
 
-def node_pods(town: Town) -> dict[str, str]:
+def node_pods(town: RunningWorld) -> dict[str, str]:
     """Return the image of each validator and gateway, by the uid of its pod."""
     return {
         pod["metadata"]["uid"]: own_container(pod)["image"]
-        for pod in town.namespace.find("pods", "agentworld.dev/world=town")
+        for pod in town.namespace.find("pods", f"agentworld.dev/world={town.name}")
         if pod["metadata"]["labels"].get("app.kubernetes.io/component") in ("validator", "gateway")
     }
 
 
-def wait_for_current_image(town: Town) -> None:
+def wait_for_current_image(town: RunningWorld) -> None:
     def is_upgraded() -> bool:
         has_all_votes = town.status["validators"].get("summary") == "4/4"
         return has_all_votes and set(node_pods(town).values()) == {mirrored(IMAGES["node"])}
@@ -138,9 +146,9 @@ def wait_for_current_image(town: Town) -> None:
 
 @pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
 def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterward(
-    protected_town: BackedUpTown, release: Path, tmp_path: Path
+    released_town: BackedUpTown, release: Path, tmp_path: Path
 ) -> None:
-    town, namespace = protected_town, protected_town.namespace
+    town, namespace = released_town, released_town.namespace
     genesis_hash, old_pods, module = town.status["genesisHash"], uids(town), town.module()["version"]
     ticket = print_ticket(town, release, tmp_path)
 
@@ -170,11 +178,80 @@ def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterwar
         assert_in_order(town.url, sender.committed, **town.credentials)
 
 
+def start_open_world(cluster: Cluster, name: str) -> tuple[RunningWorld, str]:
+    """Apply a World without access settings, and return it with its gateway's URL."""
+    running = RunningWorld(Namespace(cluster, name), name)
+    running.namespace.create()
+    template = {"resources": {"requests": {"cpu": "10m"}}}
+    running.namespace.apply(world(name, validators={"replicas": 4, "template": template}))
+    running.wait_ready()
+    return running, running.namespace.service_url(f"{name}-gateway")
+
+
+def wait_for_access(running: RunningWorld) -> None:
+    def is_applied() -> bool:
+        is_rolling = running.namespace.is_true("aw", running.name, "Reconciling")
+        return running.namespace.is_true("aw", running.name, "AccessApplied") and not is_rolling
+
+    running.wait("all nodes enforce the policy", is_applied, seconds=2 * TIMEOUT_SECONDS)
+
+
+async def read_refusal(url: str) -> AgentWorldError:
+    """Return the error that a client without a token gets."""
+    async with GatewayClient(url, token="") as client:
+        with pytest.raises(AgentWorldError) as refusal:
+            await client.head()
+    return refusal.value
+
+
+@pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
+def test_open_worlds_close_without_loss_and_a_prepared_one_refuses_no_action(old_cluster: Cluster) -> None:
+    prepared, prepared_url = start_open_world(old_cluster, "prepared")
+    surprised, surprised_url = start_open_world(old_cluster, "surprised")
+
+    with ExitStack() as load:
+        # The steps of the changelog.
+        with Traffic(prepared_url, token="") as before_handout:
+            wait_for_commit(prepared, before_handout)
+            access = {"anonymous": "Submit", "tokens": [{"name": "default", "role": "Submit"}]}
+            prepared.namespace.patch("aw", prepared.name, {"gateway": {"access": access}})
+            wait_for_access(prepared)
+            token = prepared.token()
+            after_handout = load.enter_context(Traffic(prepared_url, token=token))
+            wait_for_commit(prepared, after_handout)
+        anonymous = load.enter_context(Traffic(surprised_url, token=""))
+        wait_for_commit(surprised, anonymous)
+        old_pods = {running: uids(running) for running in (prepared, surprised)}
+
+        old_cluster.install()
+        surprised.wait("the token exists", lambda: bool(surprised.token()))
+        latecomer = load.enter_context(Traffic(surprised_url, token=surprised.token()))
+        for running, before in old_pods.items():
+            wait_rolled(running, before)
+            wait_for_current_image(running)
+        prepared.namespace.patch("aw", prepared.name, {"gateway": {"access": None}})
+        for running, traffic in ((prepared, after_handout), (surprised, latecomer)):
+            wait_for_access(running)
+            wait_for_commit(running, traffic)
+
+    assert prepared.token() == token
+    assert before_handout.refused == after_handout.refused == latecomer.refused == []
+    assert anonymous.refused
+    for running, senders in ((prepared, (before_handout, after_handout)), (surprised, (anonymous, latecomer))):
+        url = running.gateway_url()
+        assert f"{running.name}-token-default" in str(asyncio.run(read_refusal(url)))
+        assert (running.status["access"]["anonymous"], running.status["access"]["peers"]) == ("None", "Members")
+        for sender in senders:
+            assert_in_order(url, sender.committed)
+        asyncio.run(verify(url))
+        print(f"{running.name}: {[len(sender.committed) for sender in senders]} acknowledged actions")
+
+
 @pytest.mark.parametrize("commit", [UNSUPPORTED_RELEASE])
 def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes_with_its_data(
-    protected_town: BackedUpTown,
+    released_town: BackedUpTown,
 ) -> None:
-    town, namespace = protected_town, protected_town.namespace
+    town, namespace = released_town, released_town.namespace
     town.wait("all validators vote", lambda: town.status["validators"].get("summary") == "4/4")
     genesis_hash, old_pods, module = town.status["genesisHash"], node_pods(town), town.module()["version"]
 

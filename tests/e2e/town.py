@@ -40,7 +40,7 @@ class Town(RunningWorld):
         super().__init__(namespace, "town")
         self.repository = repository
         self.credentials: dict[str, str] = {}
-        """The arguments ``token`` and ``ca_file`` of a client, if the World needs them."""
+        """The arguments ``token`` and ``ca_file`` of a client."""
         for example in ("gitops", "gitops-tls", "gitops-backup", "town"):
             shutil.copytree(REPOSITORY / "examples" / example, repository / example)
         self.git("init", "--initial-branch=main")
@@ -49,7 +49,7 @@ class Town(RunningWorld):
 
     @cached_property
     def url(self) -> str:
-        return self.gateway_url()
+        return self.namespace.service_url("town-gateway")
 
     def git(self, *words: str) -> None:
         """Run git in the repository, without the developer's configuration."""
@@ -133,14 +133,14 @@ class Town(RunningWorld):
         )
 
 
-class ProtectedTown(Town):
-    """The town of examples/gitops-tls, which has TLS, tokens and a closed peer network."""
+class TlsTown(Town):
+    """The town of examples/gitops-tls."""
 
     overlay = "gitops-tls"
 
     @cached_property
     def url(self) -> str:
-        return self.gateway_url().replace("http:", "https:")
+        return self.namespace.service_url("town-gateway").replace("http:", "https:")
 
     def deploy(self) -> None:
         """Apply the example, as the guide does. Then get credentials for this machine."""
@@ -160,7 +160,7 @@ class ProtectedTown(Town):
         return self.namespace.read_secret("town-token-folk", "ca.crt")
 
     def wait_ready(self) -> None:
-        """Wait by conditions and as a client, because the API server's proxy cannot pass a token on to a node."""
+        """Wait until the World is Ready, and until its gateway serves a client of this machine."""
 
         def answers() -> bool:
             with suppress(AgentWorldError):
@@ -172,7 +172,7 @@ class ProtectedTown(Town):
         self.wait("the gateway serves the certificate for its address", answers)
 
 
-class BackedUpTown(ProtectedTown):
+class BackedUpTown(TlsTown):
     """The town of examples/gitops-backup, with its bucket at ``endpoint``."""
 
     overlay = "gitops-backup"
