@@ -476,8 +476,9 @@ class GatewaySpec(FollowerSpec):
     #: <world>-gateway.
     replicas: Annotated[int, integer(0, MAX_FOLLOWERS), NoServerDefault()] = 1
     #: Limit on the rate at which one client may submit actions to one node. A client is an agent with a player token,
-    #: another token, or an address without a token. Each action in a request counts, and for the role Player once for
-    #: each started KiB. The default is 10 per second with a burst of 256 for agents, and no limit for other clients.
+    #: another token, or an address with the token default or none. Each action in a request counts, and for the role
+    #: Player once for each started KiB. The default is 10 per second with a burst of 256 for agents, and no limit for
+    #: other clients.
     rate_limit: RateLimitSpec | None = None
     #: Number of actions per second that a node accepts from one agent, across all addresses. It is also the burst size.
     #: Only actions with a valid signature of the agent count. If omitted, there is no limit.
