@@ -36,6 +36,7 @@ LOOKUP_SECONDS = 0.25
 """How long the result of a lookup is reused. A node needs longer than this to restart on another port."""
 POD_ACCESS_FILE = Path("/etc/agentworld/access", ACCESS_FILE)
 """The file in which the pod of a node mounts the access policy."""
+POD_SETTINGS_FILE = Path("/etc/agentworld/config/settings.json")
 
 
 class _OwnNode(NamedTuple):
@@ -122,4 +123,17 @@ def find_pod_endpoint(url: str) -> Endpoint | None:
     except OSError as error:
         raise system_refused(error, "cannot read the node's access file") from error
     policy = AccessPolicy.from_dict(parse_json(data, field=str(POD_ACCESS_FILE)))
-    return Endpoint(f"https://127.0.0.1:{INTERNAL_PORT}", internal_credentials(policy.key))
+    return Endpoint(f"https://127.0.0.1:{_read_pod_internal_port()}", internal_credentials(policy.key))
+
+
+def _read_pod_internal_port() -> int:
+    try:
+        data = POD_SETTINGS_FILE.read_bytes()
+    except FileNotFoundError:
+        return INTERNAL_PORT  # the pod that fetches a genesis has no settings
+    except OSError as error:
+        raise system_refused(error, "cannot read the node's settings") from error
+    # This module is slow to import, and most commands run outside a pod.
+    from agentworld_core.planning.node_config import NodeSettings
+
+    return NodeSettings.from_dict(parse_json(data, field=str(POD_SETTINGS_FILE))).network.internal_port

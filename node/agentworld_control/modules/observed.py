@@ -84,7 +84,7 @@ def check_modules(spec: WorldSpec, statuses: Mapping[str, NodeStatus], before: S
     observed = observe_modules(statuses)
     if observed is not None:
         modules = observed.active.values()
-        messages = [describe_failures(modules), _describe_exposed_secrets(spec, modules)]
+        messages = [describe_failures(modules), _describe_exposed_secrets(spec, modules, statuses)]
     elif any(status.in_sync for status in statuses.values()):
         return  # these nodes are too old to report their modules, so they would never end a condition
     else:
@@ -92,13 +92,17 @@ def check_modules(spec: WorldSpec, statuses: Mapping[str, NodeStatus], before: S
     yield from (true(kind, kind, message) for kind, message in zip(MODULE_CONDITIONS, messages, strict=True) if message)
 
 
-def _describe_exposed_secrets(spec: WorldSpec, modules: Iterable[ActiveModule]) -> str:
+def _describe_exposed_secrets(
+    spec: WorldSpec, modules: Iterable[ActiveModule], statuses: Mapping[str, NodeStatus]
+) -> str:
     """Return a message if anyone can read the views' states or the private tables, or else an empty string."""
     access = spec.gateway.access
     if Role(access.anonymous).includes(Role.READ):
         reader, remedy = "every client", "Set spec.gateway.access.anonymous to None or Player"
     elif spec.network.peers != "Members":
         reader, remedy = "every node that connects to a peer port", "Set spec.network.peers to Members"
+    elif open_nodes := sorted(name for name, status in statuses.items() if not status.access_revision):
+        reader, remedy = f"every client of {listing(open_nodes)}", "Let these nodes restart with the access policy"
     else:
         return ""
     with_secrets = [module.module_id for module in modules if {"state", "rows"} & {*module.hides}]

@@ -9,6 +9,7 @@ import base64
 import copy
 import dataclasses
 import functools
+import itertools
 import json
 from collections.abc import Callable, Iterator
 from importlib import metadata
@@ -76,6 +77,7 @@ class Node:
     active: str = ""
     access: AccessPolicy | None = None
     """The policy that the node has loaded, if its pod mounts one."""
+    internal_port: str = ""
     pod_annotations: dict[str, str] = dataclasses.field(default_factory=dict)
     """The annotations of the pod at the time at which the kubelet last refreshed the access file."""
     settings: dict[str, Any] = dataclasses.field(default_factory=dict)
@@ -190,10 +192,10 @@ class FakeNodes:
         return Connection(self, address, credentials)
 
     def check_connection(self, address: str, credentials: Credentials | None) -> None:
-        """Fail unless a protected node is called on its internal port with its key, and another one on port 8080."""
+        """Fail unless a node is called on its internal port with its key, or on 8080 if it has no access file."""
         host, _, port = address.rpartition(":")
         for node in (node for node in self.nodes.values() if node.address == host):
-            assert (port, credentials is None) == (("8081", False) if node.access else ("8080", True))
+            assert (port, credentials is None) == ((node.internal_port, False) if node.access else ("8080", True))
             if node.access and credentials and credentials.token != node.access.key.token:
                 raise GatewayUnreachable(f"{address} does not have the internal key")
 
@@ -426,6 +428,7 @@ class FakeNodes:
                     peer_id=peer_id_of(read_key(identity).public_key) if identity else "",
                     identity=identity,
                     image=self._image(pod),
+                    internal_port=self._internal_port(pod),
                 )
             if self._refreshes_files(self.nodes[name]):
                 self._load_access(self.nodes[name], pod)
@@ -455,6 +458,9 @@ class FakeNodes:
 
     def _image(self, pod: Object) -> str:
         return str(pod["spec"]["containers"][0]["image"])
+
+    def _internal_port(self, pod: Object) -> str:
+        return dict(itertools.pairwise(pod["spec"]["containers"][0]["args"])).get("--internal-port", "")
 
     def _identity(self, pod: Object) -> bytes:
         """Return the private key of the identity that a pod mounts, or no bytes if it mounts none."""

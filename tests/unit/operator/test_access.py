@@ -1,4 +1,4 @@
-"""Protected Worlds: their Secrets and pods, rolling protection on and off, revocations, and the conditions."""
+"""The access policy of a World: its Secrets and pods, revocations, and the conditions."""
 
 from __future__ import annotations
 
@@ -9,24 +9,27 @@ import pytest
 
 from agentworld_client.access.credentials import NodeIdentityCheck, internal_credentials
 from agentworld_core.access import AccessPolicy
+from agentworld_core.manifests.resources import MAX_WORLD_NAME
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.plan.access import read_policy
-from agentworld_operator.plan.pod_state import is_protected
+from agentworld_operator.plan.access import exposure_findings, read_policy
 from agentworld_operator.resources.objects import data_of, to_base64
 from agentworld_util.clock import unix_ms
 from tests.authority import Authority
+from tests.unit.core.manifests.samples import world
 from tests.unit.operator import buckets
 from tests.unit.operator.harness import START_MS, Harness, running
 
+DEFAULT = {"name": "default", "role": "Submit"}
 TEAM = {"name": "team", "role": "Submit"}
 AUDIT = {"name": "audit", "role": "Read", "secretRef": {"name": "mine"}}
 VALUE = "a-token-of-the-user"
 TLS = {"secretRef": {"name": "tls"}}
+EXPOSED = {"replicas": 1, "service": {"type": "NodePort"}}
 APPLIED = ("True", "AsExpected")
 
 
-async def protected() -> Harness:
-    return await running(1, gateway={"access": {"tokens": [TEAM]}}, network={"peers": "Members"})
+async def with_team_token() -> Harness:
+    return await running(1, gateway={"access": {"tokens": [TEAM]}})
 
 
 def set_tokens(harness: Harness, *tokens: dict[str, Any]) -> None:
@@ -67,13 +70,14 @@ def condition(harness: Harness, kind: str = "AccessApplied") -> tuple[str, str]:
 
 
 async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> None:
-    harness = await protected()
+    harness = await running(1)
     assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
-    assert accepting(harness, entry(harness)) == sorted(harness.nodes.restarts) == ["aurora-0", "aurora-gateway-0"]
+    token = entry(harness, "aurora-token-default")
+    assert accepting(harness, token) == sorted(harness.nodes.restarts) == ["aurora-0", "aurora-gateway-0"]
     (container,) = harness.kube.read("Pod", "aurora-0")["spec"]["containers"]
     assert container["args"][3:] == ["--access-file", "/etc/agentworld/access/access.json", "--internal-port", "8081"]
     assert container["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": "internal", "scheme": "HTTPS"}
-    row = {**TEAM, "secretName": "aurora-token-team", "secretKey": "token", "accepted": True, "generation": 1}
+    row = {**DEFAULT, "secretName": "aurora-token-default", "secretKey": "token", "accepted": True, "generation": 1}
     assert harness.world["access"] == {"peers": "Members", "anonymous": "None", "tokens": [row]}
     await harness.settle()
     validator = next(pod for pod in harness.outcome.pods if pod.name == "aurora-0")
@@ -82,40 +86,30 @@ async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> N
     assert isinstance(validator.credentials.tls, NodeIdentityCheck)
 
 
-@pytest.mark.slow
-async def test_protection_is_rolled_on_and_off_one_pod_at_a_time() -> None:
-    harness = await running(4)
-    harness.apply("World", "aurora", gateway={"access": {"tokens": [TEAM]}}, network={"peers": "Members"})
-    for _ in range(60):
-        is_open = {pod: node.access is None for pod, node in harness.nodes.nodes.items()}
-        await harness.once()
-        assert harness.world["validators"]["ready"] >= 3
-        if is_open["aurora-gateway-0"]:
-            assert policy_of(harness).peers == "Anyone"
-        if condition(harness) == APPLIED:
-            break
-        assert condition(harness, "Reconciling")[0] == "True"
-    assert not any(is_open.values())
-    assert (len(accepting(harness, entry(harness))), policy_of(harness).peers) == (5, "Members")
-    assert harness.events("AccessUpdated")
-
+@pytest.mark.parametrize("is_invalid", [False, True])
+async def test_closing_an_opened_world_keeps_the_default_token_and_restarts_no_pod(is_invalid: bool) -> None:
+    access = {"anonymous": "Submit", "tokens": [DEFAULT, TEAM]}
+    harness = await running(1, gateway={"access": access}, network={"peers": "Anyone"})
+    token, dropped, restarts = entry(harness, "aurora-token-default"), entry(harness), [*harness.nodes.restarts]
+    assert (policy_of(harness).clients.anonymous, policy_of(harness).peers) == ("Submit", "Anyone")
     harness.apply("World", "aurora", gateway={"access": None}, network={"peers": None})
-    for _ in range(60):
+    harness.apply("World", "aurora", validators={"replicas": -1 if is_invalid else 1})
+    for _ in range(3):
         await harness.once()
-        if "aurora-access" not in harness.kube.names("Secret"):
-            break
-    assert not any(is_protected(harness.kube.read("Pod", name)) for name in harness.kube.names("Pod"))
-    assert not {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
-    assert (condition(harness), harness.world.get("access")) == (("", ""), None)
+        assert (len(accepting(harness, token)), accepting(harness, dropped)) == (2, [])
+        assert policy_of(harness).clients.anonymous == "None"
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    assert (entry(harness, "aurora-token-default"), harness.nodes.restarts) == (token, restarts)
+    assert (condition(harness), policy_of(harness).peers) == (APPLIED, "Members")
 
 
-async def test_gateways_keep_serving_until_the_first_certificate_is_issued() -> None:
+async def test_missing_and_expiring_certificates_are_reported() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", gateway={"tls": TLS})
     await harness.settle()
-    assert harness.nodes.nodes["aurora-gateway-0"].access is None
     assert condition(harness, "CertificateValid") == ("False", "CertificateUnusable")
-    assert [condition(harness), condition(harness, "Degraded")[0]] == [("False", "AccessPending"), "True"]
+    assert condition(harness, "Degraded")[0] == "True"
     write_certificate(harness, days_left=3)
     assert await harness.needs_reconcile()
     await harness.settle()
@@ -127,7 +121,7 @@ async def test_gateways_keep_serving_until_the_first_certificate_is_issued() -> 
 
 
 async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     old, restarts = entry(harness), [*harness.nodes.restarts]
     set_tokens(harness, {**TEAM, "generation": 2, "overlap": "10m"})
     for _ in range(4):
@@ -142,7 +136,7 @@ async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap() -> No
 
 @pytest.mark.parametrize("obstacle", ["hold", "invalid", "invalid world", "failure", "undeletable"])
 async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obstacle: str) -> None:
-    harness = await protected()
+    harness = await with_team_token()
     token = entry(harness)
     set_tokens(harness, AUDIT)  # its Secret does not exist
     if obstacle == "hold":
@@ -164,7 +158,7 @@ async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obsta
 
 
 async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     set_tokens(harness, TEAM, AUDIT)
     for _ in range(8):
         await harness.once()
@@ -180,7 +174,7 @@ async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> No
 
 
 async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     token, harness.nodes.stale_mounts = entry(harness), ["aurora-gateway-0"]
     set_tokens(harness)
     await harness.once()
@@ -192,7 +186,7 @@ async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy() -> 
 
 
 async def test_silent_node_and_pause_are_never_reported_as_applied() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     harness.nodes.unreachable = ["aurora-gateway-0"]
     await harness.once()
     assert condition(harness) == ("Unknown", "NodesUnreachable")
@@ -204,7 +198,7 @@ async def test_silent_node_and_pause_are_never_reported_as_applied() -> None:
 
 @pytest.mark.parametrize("lost", [["internal"], ["access"], ["internal", "access"], ["token-team"]])
 async def test_deleted_secrets_are_generated_again(lost: list[str]) -> None:
-    harness = await protected()
+    harness = await with_team_token()
     key, token = entry(harness, "aurora-internal", "key"), entry(harness)
     for name in lost:
         harness.kube.remove("Secret", f"aurora-{name}")
@@ -215,7 +209,7 @@ async def test_deleted_secrets_are_generated_again(lost: list[str]) -> None:
 
 
 async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_pod() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     write_secret(harness, "aurora-token-other", {"token": VALUE})
     set_tokens(harness, TEAM, {"name": "other", "role": "Submit"})
     harness.kube.remove("Pod", "aurora-0")
@@ -224,22 +218,8 @@ async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_po
     assert (condition(harness), len(accepting(harness, entry(harness)))) == (("False", "TokenUnusable"), 2)
 
 
-@pytest.mark.parametrize("is_foreign", [True, False])
-async def test_no_validator_is_replaced_while_the_access_secret_cannot_be_written(is_foreign: bool) -> None:
-    harness = await running(1, gateway={"replicas": 0})
-    if is_foreign:
-        write_secret(harness, "aurora-access", {"mine": VALUE})
-    else:
-        harness.kube.forbidden.append("apply Secret aurora-access")
-    set_tokens(harness, TEAM)
-    for _ in range(6):
-        await harness.once()
-    assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "AccessPending"))
-    assert condition(harness, "Degraded") == ("True", "ForeignObject" if is_foreign else "ObjectsRefused")
-
-
 async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key() -> None:
-    harness = await protected()
+    harness = await with_team_token()
     token, uid = entry(harness), harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
     remaining = {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
@@ -252,7 +232,7 @@ async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_k
 
 @pytest.mark.slow
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_world_that_is_restored_from_a_bucket_starts_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     before, harness, _, _ = await buckets.lost_world()
     buckets.Buckets(monkeypatch).fill("old", before, ("", 6))
     buckets.apply(harness, identityRef=buckets.IDENTITY)
@@ -265,7 +245,7 @@ async def test_world_that_is_restored_from_a_bucket_starts_protected(monkeypatch
 @pytest.mark.slow
 async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_client_out() -> None:
     for writes in range(1, 9):
-        harness = await protected()
+        harness = await with_team_token()
         old = entry(harness)
         set_tokens(harness, {**TEAM, "generation": 2})
         harness.kube.kill_at = len(harness.kube.writes) + writes
@@ -278,14 +258,31 @@ async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_
 @pytest.mark.parametrize(
     ("spec", "reason"),
     [
-        ({"gateway": {"service": {"type": "NodePort"}}}, "NoAccessControl"),
-        ({"gateway": {"ingress": {"host": "aurora.example.com"}, "access": {}}}, "NoTls"),
-        ({"gateway": {"ingress": {"host": "aurora.example.com", "tls": {}}, "access": {}}}, ""),
-        ({"gateway": {"access": {}}, "observers": {"replicas": 1, "service": {"type": "NodePort"}}}, "NoAccessControl"),
-        ({"observers": {"replicas": 0, "service": {"type": "NodePort"}}}, ""),
+        ({"gateway": {"service": {"type": "NodePort"}}}, ""),
+        ({"gateway": {"ingress": {"host": "aurora.example.com"}}}, "NoTls"),
+        ({"gateway": {"ingress": {"host": "aurora.example.com", "tls": {}}}}, ""),
+        ({"observers": EXPOSED}, ""),
+        ({"observers": EXPOSED, "network": {"peers": "Anyone"}}, "NoAccessControl"),
+        ({"observers": EXPOSED, "network": {"peers": "Anyone"}, "gateway": {"access": {"anonymous": "Submit"}}}, ""),
+        ({"observers": {**EXPOSED, "replicas": 0}, "network": {"peers": "Anyone"}}, ""),
     ],
 )
-async def test_exposure_without_protection_is_only_a_warning(spec: dict[str, Any], reason: str) -> None:
+async def test_exposure_that_defeats_the_tokens_is_only_a_warning(spec: dict[str, Any], reason: str) -> None:
     harness = await running(1, **spec)
     assert condition(harness, "ExposedUnprotected")[1] == reason
     assert [condition(harness, kind)[0] for kind in ("Ready", "Degraded", "Reconciling")] == ["True", "False", "False"]
+
+
+@pytest.mark.parametrize(("peers", "reasons"), [("Members", []), ("Anyone", ["NoAccessControl"])])
+def test_open_peer_port_of_a_party_is_a_warning(peers: str, reasons: list[str]) -> None:
+    spec = world("aurora", join={}, network={"peers": peers}).spec
+    assert [finding.reason for finding in exposure_findings(spec, open_pods=())] == reasons
+
+
+async def test_longest_world_name_leaves_room_for_the_access_secrets() -> None:
+    harness = Harness(name := "w" * MAX_WORLD_NAME)
+    harness.apply("World", name, validators={"replicas": 1})
+    await harness.settle()
+    assert harness.condition("World", name, "AccessApplied") == APPLIED
+    for secret in (harness.kube.read("Secret", f"{name}-{end}") for end in ("access", "internal", "token-default")):
+        assert max(map(len, secret["metadata"]["labels"].values())) <= 63  # the name itself may have 253 characters

@@ -37,10 +37,10 @@ def fail_to_list_routes(harness: Harness, status: int) -> None:
     harness.kube.find = find_others  # type: ignore[method-assign]
 
 
-def admitted(port: int, *, has_protected_pods: bool = False, **spec: Any) -> dict[str, list[Any]]:
+def admitted(port: int, **spec: Any) -> dict[str, list[Any]]:
     """Return the sources that each NetworkPolicy admits to a port. None stands for all sources."""
     topology = plan_world(world("aurora", observers={"replicas": 1, **spec.pop("observers", {})}, **spec), [], [])
-    policies = services.network_policies(topology, "ops", readers=[PROMETHEUS], has_protected_pods=has_protected_pods)
+    policies = services.network_policies(topology, "ops", readers=[PROMETHEUS])
     return {
         policy["metadata"]["name"].removeprefix("aurora-"): [
             source
@@ -166,20 +166,35 @@ def test_client_services_announce_tls_and_omit_the_internal_port() -> None:
     }
 
 
-@pytest.mark.parametrize(
-    "state", [{"network": {"peers": "Members"}}, {"has_protected_pods": True}], ids=["turned on", "being turned off"]
-)
-def test_only_the_operator_and_metric_readers_reach_the_internal_port(state: dict[str, Any]) -> None:
-    sources = admitted(8081, **state)
+def test_only_the_operator_and_metric_readers_reach_the_internal_port() -> None:
+    sources = admitted(8081)
     assert len(sources) == 3
     for operator, reader in sources.values():
         assert operator["namespaceSelector"] == {"matchLabels": {"kubernetes.io/metadata.name": "ops"}}
         assert reader == PROMETHEUS
 
 
-def test_policies_of_an_unprotected_world_admit_all_clients_and_have_no_internal_port() -> None:
-    assert not any(admitted(8081).values())
-    assert admitted(8080)["gateway"] == admitted(8080)["observer"] == [None]
+@pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "Submit"}}])
+def test_default_policies_admit_only_clients_of_the_worlds_namespace(gateway: dict[str, Any]) -> None:
+    sources = admitted(8080, gateway=gateway)
+    assert sources["gateway"] == sources["observer"] == [*sources["validators"], {"podSelector": {}}]
+
+
+@pytest.mark.parametrize(
+    ("section", "fields"),
+    [
+        ("gateway", {"service": {"type": "LoadBalancer"}}),
+        ("gateway", {"service": {"type": "NodePort"}}),
+        ("gateway", {"ingress": {"host": "aurora.example.com"}}),
+        ("gateway", {"httpRoute": ROUTE}),
+        ("observers", {"service": {"type": "NodePort"}}),
+    ],
+)
+def test_only_exposed_pods_admit_every_source_unless_they_name_clients(section: str, fields: dict[str, Any]) -> None:
+    kind = section.removesuffix("s")
+    assert [name for name, sources in admitted(8080, **{section: fields}).items() if None in sources] == [kind]
+    sources = admitted(8080, **{section: {**fields, "networkPolicyPeers": [AGENTS]}})
+    assert sources[kind] == [*sources["validators"], AGENTS]
 
 
 def test_network_policy_peers_restrict_clients_but_not_the_operator() -> None:

@@ -324,7 +324,7 @@ def test_validator_template_hash_is_unchanged_since_the_release(
     """``released`` is the hash that operator 0.1.0 wrote on pods. A different hash would mark them as outdated."""
     plan = plan_world(world(**spec), [validator("own", **own)], [])
     node = next(node for node in plan.nodes if node.name == "own")
-    assert template_hash(plan, node, IMAGE) == released
+    assert template_hash(plan, node, IMAGE, has_access_file=False) == released
 
 
 @pytest.mark.parametrize(
@@ -337,7 +337,16 @@ def test_validator_template_hash_is_unchanged_since_the_release(
 )
 def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
     """``released`` is the hash that operator 0.6.0 writes on Deployments."""
-    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
+    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE, has_access_file=False) == released
+
+
+def test_template_hashes_with_an_access_file_are_unchanged_since_the_release() -> None:
+    """These are the hashes that operator 0.6.0 writes for a World with tokens."""
+    plan = plan_world(world(), [], [])
+    assert (template_hash(plan, plan.members[0], IMAGE), follower_hash(plan, "gateway", IMAGE)) == (
+        "703a3dcd11f6bbf7",
+        "a5da8aaeb22a1c51",
+    )
 
 
 def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:
