@@ -131,12 +131,15 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
     assert nodes
     assert not any(map(start_time, nodes)), "its world has ended with it"
 
-    gateway = dev.text().partition("open the web UI: ")[2].split()[0]
+    link = dev.text().partition("open the web UI: ")[2].split()[0]
+    gateway, token = link.split("/#token=")
+    assert token == (folder / "tokens/default").read_text().strip()
+    assert token not in (folder / "supervisor.log").read_text()
     monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)  # as `up` advises; the world at that address is now stopped
     async with session(lake, tmp_path / "second") as dev:
         await dev.says("lake keeps its current state")
         assert "lake 1.0.0 is active" in dev.text()
-        assert f"open the web UI: {gateway}" in dev.text()
+        assert f"open the web UI: {link}" in dev.text()
 
 
 async def test_two_projects_run_at_once_and_nodes_import_nothing_from_the_working_directory(
@@ -175,6 +178,7 @@ async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fue
         await dev.says("has reached 20,000,000 of 20,000,000")
         async with session(dice, tmp_path / "again", "--fuel-limit", "30000000") as again:
             await again.says("is active")
+            assert "/#token=" in again.text(), "a world that is already running has a link too"
             await dev.says("fuel limit of 30000000")
     (log,) = (tmp_path / "share/agentworld/.dev").glob("*/nodes/*/log")
     (line,) = [line for line in log.read_text(encoding="utf-8").splitlines() if "out of fuel" in line]
@@ -209,12 +213,7 @@ async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_s
         assert qr_code(links["player"]) in (await run_cli("share", "inn")).stdout
 
         inn.write_text(f"{rules}guests = rows('guests', private=True)\n", encoding="utf-8")
-
-        async def is_noted() -> bool:
-            return "SecretsExposed: the rules of inn" in (await run_cli("status", "-g", gateway)).stdout
-
-        gateway = dev.text().partition("open the web UI: ")[2].split()[0]
-        await until(is_noted, "status notes that the secrets are readable")
+        await dev.says("inn 1.0.2 is active")
 
         inn.write_text(f"{rules}guests = rows('guests')\n", encoding="utf-8")
         await dev.says("publish guests")

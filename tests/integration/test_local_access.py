@@ -27,9 +27,9 @@ JOIN = ("submit", "--agent", "ada", "agent.register", '{"position": [0, 0]}')
 AUDITORS = {"name": "auditors", "role": "Read", "secretRef": {"name": "audit"}}
 
 
-def protected(*tokens: dict[str, Any]) -> dict[str, Any]:
+def with_tls(*tokens: dict[str, Any]) -> dict[str, Any]:
     gateway = {"tls": {"secretRef": {"name": "tls"}}, "access": {"tokens": list(tokens)}}
-    return world(1, gateway=gateway, network={"peers": "Members"})
+    return world(1, gateway=gateway)
 
 
 def secret(name: str, **fields: Any) -> dict[str, Any]:
@@ -83,7 +83,7 @@ async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner
     secrets = tls_secret(authority.issue()), secret("audit", stringData={"token": AUDIT_TOKEN})
     connector = aiohttp.TCPConnector(ssl=authority.client_context())
     async with (
-        LocalWorld(tmp_path, protected(team, AUDITORS), *secrets) as local,
+        LocalWorld(tmp_path, with_tls(team, AUDITORS), *secrets) as local,
         aiohttp.ClientSession(connector=connector) as session,
     ):
         state = await local.up()
@@ -122,7 +122,7 @@ async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner
 
         renewed = authority.issue()
         overlap = secret("audit", stringData={"token": NEXT_AUDIT_TOKEN, "previous": AUDIT_TOKEN})
-        await local.apply(protected(team | {"generation": 2}, AUDITORS), tls_secret(renewed), overlap)
+        await local.apply(with_tls(team | {"generation": 2}, AUDITORS), tls_secret(renewed), overlap)
         second = token_file.read_text().strip()
         assert second != first
         assert await statuses(first, second, AUDIT_TOKEN, NEXT_AUDIT_TOKEN) == [200] * 4
@@ -141,13 +141,15 @@ async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner
         assert not [text for text in (first, second, AUDIT_TOKEN, internal_key, "PRIVATE KEY") if text in shown]
 
 
-async def test_protection_is_turned_on_and_off_without_losing_an_action(tmp_path: Path) -> None:
+async def test_tls_is_turned_on_and_off_without_losing_an_action(tmp_path: Path) -> None:
     authority = Authority()
     (tmp_path / "ca.crt").write_text(authority.pem)
     team = {"name": "team", "role": "Submit", "secretRef": {"name": "team"}}
     secrets = tls_secret(authority.issue()), secret("team", stringData={"token": AUDIT_TOKEN})
-    async with LocalWorld(tmp_path, world(1)) as local:
-        url = (await local.up()).gateway
+    plain = world(1, gateway={"access": {"tokens": [team]}})
+    async with LocalWorld(tmp_path, plain, secrets[1]) as local:
+        before = await local.up()
+        url = before.gateway
         secure_url = url.replace("http:", "https:")
         acknowledged: list[str] = []
         is_done = False
@@ -170,17 +172,16 @@ async def test_protection_is_turned_on_and_off_without_losing_an_action(tmp_path
         load = asyncio.create_task(act())
         try:
             await wait_for_an_action()
-            await local.apply(protected(team), *secrets)
+            await local.apply(with_tls(team), *secrets)
             state = await local.settled()
             assert (state.gateway, state.access["peers"]) == (secure_url, "Members")
             await wait_for_an_action()
-            await local.apply(world(1))
+            await local.apply(plain, secrets[1])
             await wait_for_an_action()
         finally:
             is_done = True
             await load
         state = await local.settled()
-        assert (state.gateway, state.access) == (url, {})
-        assert not (local.data / "access").exists()
-        async with GatewayClient(url) as client:
+        assert (state.gateway, pids(state)) == (url, pids(before))
+        async with GatewayClient(url, token=AUDIT_TOKEN) as client:
             assert None not in [await client.height_of_action(action_id) for action_id in acknowledged]

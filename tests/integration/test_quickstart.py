@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.integration.worlds import run_fresh_cli
+from tests.integration.worlds import run_cli, run_fresh_cli
 
 pytestmark = pytest.mark.integration
 
@@ -35,6 +36,10 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         assert started.returncode == 0, started.stderr
         (before,) = await json_of("list")
         assert before["running"]
+        link = re.search(r"Open the web UI: (\S+/#token=\S+)\n", started.stdout)[1]
+        for address in (link, before["gateway"]):
+            peers = await run_cli("network", "peers", "--gateway", address)
+            assert "aurora-0" in peers.stdout, peers.stderr
         words = [shlex.split(line) for line in started.stdout.splitlines() if line.startswith("  ")]
         for name, value in (part.split("=", 1) for line in words if line[0] == "export" for part in line[1:]):
             if name != "PATH":
@@ -44,6 +49,7 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         for command in commands[:-1]:
             result = await run_fresh_cli(*command)
             assert result.returncode == 0, result.stderr
+            assert (link in result.stdout) == (command == ["status"])
 
         reset = await run_fresh_cli("reset", "--yes")
         assert reset.returncode == 0, reset.stderr
@@ -53,6 +59,7 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
         again = await json_of("up", "--port", "0", "--detach")
         assert again["height"] == 0
         assert again["genesis_hash"] not in started.stdout
+        assert (tmp_path / "share/agentworld/aurora/tokens/default").read_text().strip() not in link
     finally:
         ended = await run_fresh_cli(*commands[-1])
     assert ended.returncode == 0, ended.stderr

@@ -54,7 +54,7 @@ async def first_terminal(command: str, log: Path) -> AsyncIterator[str]:
 
     async def gateway_once_rules_are_active() -> str | None:
         assert process.returncode is None, read_log()
-        match = re.search(r"(http://\S+).*agentworld submit", read_log(), re.DOTALL)
+        match = re.search(r"(http://\S+)/#token=\S+.*agentworld submit", read_log(), re.DOTALL)
         return match and match[1]
 
     try:

@@ -94,12 +94,14 @@ async def check_guest_limits(links: dict[str, str], owner_token: str) -> None:
             headers = {"Cookie": f"{cookie.key}={cookie.value}", "Authorization": "Bearer mine", ROLE_LIMIT_HEADER: "x"}
             door = URL(links[name]).origin()
             async with session.get(door / "v1/time", ssl=False, headers=headers) as response:
-                control = (await response.json())["control"]
+                time_state = await response.json()
+            control = time_state["control"]
+            assert not time_state["may_control"]
             assert (response.headers["Agentworld-May"], response.headers["Cache-Control"]) == (name, "no-store")
             assert (await answer(f"{control}/v1/time", "POST", json={}, headers={"Origin": str(door)}))[0] == 403
 
 
-@pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "None"}}], ids=["open", "protected"])
+@pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "None"}}], ids=["default", "no tokens"])
 async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(
     tmp_path: Path, gateway: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,7 +191,7 @@ async def test_links_survive_a_restart_and_are_revoked_by_renewal(
         assert not list(local.data.glob("share.*"))
 
 
-async def test_logs_of_a_detached_world_contain_no_share_link(tmp_path: Path) -> None:
+async def test_logs_of_a_detached_world_contain_no_share_link_and_no_token(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path / "world"))
     try:
         done = await run_cli("up", "--detach", "--share", "--port", "0", *data, "-o", "json")
@@ -198,6 +200,10 @@ async def test_logs_of_a_detached_world_contain_no_share_link(tmp_path: Path) ->
         await run_cli("down", *data)
     said = "".join(file.read_text() for file in (tmp_path / "world").glob("supervisor.*"))
     assert ("Try next" in said, "/invite/" in said, "█" in said) == (True, False, False)
+    token = (tmp_path / "world/tokens/default").read_text().strip()
+    assert token not in said + done.stdout + "".join(
+        file.read_text() for file in (tmp_path / "world").glob("nodes/*/log")
+    )
 
 
 async def test_dev_share_prints_a_working_link(tmp_path: Path) -> None:

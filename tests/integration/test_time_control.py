@@ -126,26 +126,38 @@ async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_res
         await verify(gateway, "--replay")
 
 
-async def test_time_control_rejects_foreign_origins_and_invalid_requests(tmp_path: Path) -> None:
-    async with LocalWorld(tmp_path, world(1)) as local, aiohttp.ClientSession() as session:
+async def test_time_control_takes_the_default_token_and_opens_nothing_else(tmp_path: Path) -> None:
+    tokens = [{"name": name, "role": "Submit"} for name in ("default", "team")]
+    manifest = world(1, gateway={"access": {"tokens": tokens}})
+    async with LocalWorld(tmp_path, manifest) as local, aiohttp.ClientSession() as session:
         gateway = (await local.up()).gateway
-        async with GatewayClient(gateway) as client:
+        team = (local.data / "tokens/team").read_text().strip()
+        async with GatewayClient(gateway) as client, GatewayClient(gateway, token=team) as other:
+            assert [(await each.time())["may_control"] for each in (client, other)] == [True, False]
             control = (await client.time())["control"]
 
-            async def post(url: str, origin: str | None, wish: object) -> tuple[int, str | None]:
-                async with session.post(url, json=wish, headers={"Origin": origin} if origin else {}) as answer:
+            async def send(
+                url: str, wish: object = None, *, token: str = local.token, origin: str = gateway, method: str = "POST"
+            ) -> tuple[int, str | None]:
+                headers = {"Origin": origin} | ({"Authorization": f"Bearer {token}"} if token else {})
+                async with session.request(method, url, json=wish, headers=headers) as answer:
                     return answer.status, answer.headers.get("Access-Control-Allow-Origin")
 
-            pause = {"do": "pause"}
-            for origin in (None, "null", "https://example.org", "http://127.0.0.1:1", f"{gateway}.example.org"):
-                assert await post(f"{control}/v1/time", origin, pause) == (403, None)
-            assert await post(f"{control}/v1/stop", gateway, {}) == (403, None)
-            assert await post(f"{gateway}/v1/time", gateway, pause) == (405, None), "all that a proxy reaches"
+            url, pause = f"{control}/v1/time", {"do": "pause"}
+            for token in ("", team, "tökén"):
+                assert await send(url, pause, token=token) == (403, gateway)
+            assert await send(url, token="", method="OPTIONS") == (204, gateway)
+            for origin in ("null", "https://example.org", "http://127.0.0.1:1", f"{gateway}.example.org"):
+                assert await send(url, token="", origin=origin, method="OPTIONS") == (403, None)
+            for path in ("world", "apply", "share", "revoke", "stop"):
+                for method in ("GET", "POST", "OPTIONS"):
+                    assert await send(f"{control}/v1/{path}", {}, method=method) == (403, None)
+            assert await send(f"{gateway}/v1/time", pause) == (405, None), "all that a proxy reaches"
             for wrong in ([], {"do": "fly"}, {"do": []}, {"speed": 3}, {"speed": True}, {"speed": 2.0}, {"more": 1}):
-                assert await post(f"{control}/v1/time", gateway, wrong) == (400, gateway)
+                assert await send(url, wrong) == (400, gateway)
             assert not (await client.time())["paused"]
             by_name = gateway.replace("127.0.0.1", "localhost")
-            assert await post(f"{control}/v1/time", by_name, {"do": "step"}) == (200, by_name)
+            assert await send(url, {"do": "step"}, origin=by_name) == (200, by_name)
             assert (await client.time())["paused"]
         wrong = await run_cli("time", "fly", "--gateway", gateway)
         assert (wrong.returncode, "pause, step, run" in wrong.stderr) == (1, True), wrong.stderr
@@ -157,7 +169,7 @@ async def test_time_control_rejects_foreign_origins_and_invalid_requests(tmp_pat
 async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, inn(tmp_path) as local:
         gateway = (await local.up()).gateway
-        await seen.open(f"{gateway}/")
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.click("#pause", "Pause world")
         await seen.shows("#pace", "Paused after beat")
         beat = (await local.control().time({"do": "step"}))["beat"]

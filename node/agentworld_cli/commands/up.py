@@ -197,10 +197,10 @@ async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, s
         if is_announced or not state.is_up or state.describe_resources("Progressing"):
             return
         is_announced = True
-        log_file = world_dir / OUTPUT_FILE
         # In the background, this output goes to a log file that users may pass on, and the links contain secrets.
-        if not (log_file.exists() and os.path.samestat(log_file.stat(), os.fstat(1))):
-            _print_getting_started(state, is_new=is_new, detached=False)
+        log_file = world_dir / OUTPUT_FILE
+        is_logged = log_file.exists() and os.path.samestat(log_file.stat(), os.fstat(1))
+        _print_getting_started(state, is_new=is_new, detached=False, with_links=not is_logged)
 
     supervisor = Supervisor(world_dir, port=port, on_state=show)
 
@@ -267,11 +267,11 @@ def _start_detached(
         )
 
 
-def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -> None:
+def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool, with_links: bool = True) -> None:
     """Print the addresses and paths of a running world, the commands to try next, and any share links."""
     if notice := native_notice():
         print_applied((), [notice])
-    if link := web_link(state):
+    if with_links and (link := web_link(state)):
         needs_token = link == state.gateway and state.access.get("anonymous") == "None"
         print_line(f"\nOpen the web UI: {link}{' (it asks for a token)' if needs_token else ''}\n")
     data, observe = shlex.quote(state.data), observe_command(state)
@@ -290,7 +290,8 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
     for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")
     print_line("")
-    print_links(state)
+    if with_links:
+        print_links(state)
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:

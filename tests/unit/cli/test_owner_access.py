@@ -1,4 +1,4 @@
-"""The choice between the owner's access and a client's access to a protected local world."""
+"""The choice between the owner's access and a client's access to a local world."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import pytest
 from agentworld_cli import owner_access
 from agentworld_cli.local_worlds import LocalWorld
 from agentworld_cli.options import DEFAULT_GATEWAY
+from agentworld_cli.suggestions import format_command
+from agentworld_cli.world_view import web_link
 from agentworld_client.access.credentials import find_replacement
 from agentworld_supervisor.lockfile import SupervisorLock
 from tests.unit.supervisor.fakes import OneMachine, declared, world
@@ -46,6 +48,26 @@ async def test_only_the_owner_of_a_running_world_is_sent_to_its_internal_port(
         assert find_replacement(url) is None
         choose("COMMANDLINE", gateway="https://borealis.example")
         assert find_replacement(url) == internal, "the token is for another world"
+    finally:
+        lock.release()
+
+
+@pytest.mark.real_time
+async def test_the_address_and_the_link_of_a_default_world_make_its_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AGENTWORLD_DATA", str(tmp_path))
+    monkeypatch.setattr(owner_access, "LOOKUP_SECONDS", 1e-9)
+    machine, lock = OneMachine(tmp_path, declared(world(1))), SupervisorLock(tmp_path)
+    state = await machine.once()
+    url, link = state.gateway, web_link(state)
+    lock.acquire()
+    try:
+        assert choose("COMMANDLINE", gateway=link) == {"gateway": url}
+        assert choose("COMMANDLINE", gateways=[link, f"{link}x"]) == {"gateways": [url, f"{link}x"]}
+        assert find_replacement(url) == machine.fleet.gateway_endpoint()
+        assert find_replacement(url.replace("127.0.0.1", "127.0.0.2")) is None
+        assert format_command("status", gateway=url) == f"agentworld status --gateway {url}"
     finally:
         lock.release()
 

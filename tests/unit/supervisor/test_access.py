@@ -1,4 +1,4 @@
-"""The supervisor's part in protecting a world, with simulated nodes: its files, its restarts and its status."""
+"""The supervisor's part in a world's access policy, with simulated nodes: its files and its status."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import pytest
 
 from agentworld_core.access import AccessPolicy
 from agentworld_supervisor.access_secrets import save_access_secrets
-from agentworld_supervisor.endpoints import find_endpoint
+from agentworld_supervisor.access_store import claim_access_files
+from agentworld_supervisor.endpoints import read_default_token
+from agentworld_supervisor.files import write_file
 from agentworld_supervisor.manifests import parse_documents
 from agentworld_util.clock import unix_ms
 from tests.authority import Authority
@@ -42,38 +44,49 @@ def accepts(machine: OneMachine, token: str) -> bool:
     return policy_of(machine).clients.find_grant(token.strip(), now_ms=unix_ms()) is not None
 
 
-async def test_nodes_restart_one_at_a_time_and_only_when_protection_is_turned_on_or_off(tmp_path: Path) -> None:
+async def test_a_world_is_closed_from_its_first_start_and_changes_its_access_without_a_restart(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1})))
-    state = await machine.settle()
-    assert "AccessApplied" not in [row["type"] for row in state.conditions]
-    assert not machine.home.access_file.parent.exists()
+    await machine.once()
+    token = read_default_token(tmp_path)
+    assert (policy_of(machine).peers, policy_of(machine).clients.anonymous) == ("Members", "None")
+    assert accepts(machine, token)
+    await machine.settle()
     machine.fleet.history.clear()
 
-    machine.edit(with_tokens(TEAM, network={"peers": "Members"}))
-    state = await machine.once()
-    assert policy_of(machine).peers == "Anyone", "the gateway did not have the internal key yet"
-    assert not state.settled
-    assert any(note.startswith("AccessPending: aurora-0 must restart") for note in state.notes)
-    endpoints = [find_endpoint(tmp_path, node_id, client_port=1) for node_id in ("aurora-gateway-0", "aurora-0")]
-    assert [bool(endpoint.credentials.token) for endpoint in endpoints] == [True, False]
+    machine.edit(with_tokens({"name": "default", "role": "Read"}))
     await machine.settle()
-    assert policy_of(machine).peers == "Members"
-    machine.edit(with_tokens())
+    assert (accepts(machine, token), read_default_token(tmp_path)) == (True, ""), "the name alone makes no default"
+    machine.edit(world(1, gateway={"replicas": 1, "access": {"anonymous": "Submit"}}, network={"peers": "Anyone"}))
     await machine.settle()
-    assert machine.fleet.history == [
-        "stop aurora-gateway-0",
-        "start aurora-gateway-0",
-        "stop aurora-0",
-        "start aurora-0",
-    ]
+    assert (policy_of(machine).peers, accepts(machine, token), machine.fleet.history) == ("Anyone", False, [])
     assert not list((tmp_path / "tokens").iterdir())
 
-    machine.edit(world(1, gateway={"replicas": 1}))
-    state = await machine.once()
-    assert (state.access, state.settled, policy_of(machine).clients) == ({}, False, None)
-    await machine.settle()
-    assert len(machine.fleet.history) == 8
-    assert not [name for name in ("access", "tokens", "nodes/aurora-0/internal.json") if (tmp_path / name).exists()]
+
+@pytest.mark.parametrize("tls", [{}, {"tls": {}}], ids=["plain", "generated CA"])
+async def test_the_users_files_with_our_names_are_neither_used_nor_lost(tmp_path: Path, tls: dict[str, Any]) -> None:
+    names = ("tokens/default", "tokens/ada", "access/ca.crt", "access/tokens.json", "access/access.json")
+    contents = {name: json.dumps({"default": {"token": f"the user's {name}"}}).encode() for name in names}
+    machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 0, **tls})))
+    for name, content in contents.items():
+        write_file(tmp_path / name, content)
+    for _ in range(2):
+        claim_access_files(tmp_path)
+        await machine.settle()
+    assert read_default_token(tmp_path).startswith("awt_")
+    machine.home.clear()
+    kept = [path for folder in ("tokens", "access") for path in (tmp_path / folder).iterdir()]
+    assert sorted(path.read_bytes() for path in kept) == sorted(contents.values())
+    assert (tmp_path / "tokens/ada").exists()
+
+
+@pytest.mark.parametrize("kind", ["file", "link"])
+async def test_an_entry_of_the_user_in_place_of_the_tokens_is_renamed(tmp_path: Path, kind: str) -> None:
+    machine, path = OneMachine(tmp_path, declared(world(1))), tmp_path / "tokens"
+    path.touch() if kind == "file" else path.symlink_to(tmp_path / "keys")
+    claim_access_files(tmp_path)
+    await machine.once()
+    assert read_default_token(tmp_path)
+    assert (path.is_symlink(), (tmp_path / "tokens.kept-1").exists()) == (False, True)
 
 
 async def test_a_generated_token_survives_a_restart_and_rotates_once_all_nodes_accept_it(tmp_path: Path) -> None:

@@ -12,16 +12,19 @@ import pytest
 from agentworld_core.errors import InvalidField
 from agentworld_core.planning.node_config import Instance
 from agentworld_supervisor import instance
+from agentworld_supervisor.access_store import AccessStore
 from agentworld_supervisor.copies import separate_node_data
 from agentworld_supervisor.files import write_file
 from agentworld_supervisor.instance import check_claimed, claim_instance
 from agentworld_supervisor.lockfile import SupervisorLock, is_running
 from agentworld_supervisor.supervisor import Supervisor, _describe_copy
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import unix_ms
 from tests.prerequisites import needs_linux
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 
 DATABASE = "nodes/aurora-0/data/world.sqlite"
+DEFAULT_TOKEN = {"name": "default", "role": "Submit"}
 
 
 @pytest.fixture
@@ -82,6 +85,24 @@ def test_a_copy_is_separated_from_its_original(original: Path, *, has_instance: 
     assert not any((copy / name).exists() for name in ("share.json", "nodes/aurora-0/internal.json"))
     advice = f"down --data {copy} --skip-takeover"
     assert all(advice in _describe_copy(*pair, 1) for pair in ((copy, original), (original, copy)))
+
+
+@pytest.mark.parametrize("is_moved", [False, True], ids=["copied", "moved"])
+def test_a_copy_shares_no_credential_with_its_original(original: Path, *, is_moved: bool) -> None:
+    state = declared(world(1, gateway={"tls": {}, "access": {"tokens": [DEFAULT_TOKEN], "players": {}}}))
+
+    def credentials(folder: Path) -> set[bytes]:
+        start(folder)
+        AccessStore(WorldDir(folder)).update(state.world, {}, now_ms=unix_ms())
+        names = ("tokens/default", "access/internal-key", "access/ticket-key", "access/ca.crt")
+        return {(folder / name).read_bytes() for name in names}
+
+    before, copy = credentials(original), link_copy(original)
+    if is_moved:
+        shutil.rmtree(original)
+    assert credentials(copy) & before == (before if is_moved else set())
+    assert not list(copy.rglob("*.kept-*"))
+    assert is_moved or credentials(original) == before
 
 
 @pytest.mark.parametrize("event", ["lost", "damaged", "put back", "reused inode", "snapshot", "other machine"])
