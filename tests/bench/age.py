@@ -161,7 +161,7 @@ def compare_searches(town: OldWorld, *, scenario: str, pairs: int) -> Result:
             return time.perf_counter() - started
 
     seconds = measure_pairs(
-        lambda: asyncio.run(time_search(GatewayClient(town.gateway_url))),
+        lambda: asyncio.run(time_search(town.connect_to_gateway())),
         lambda: asyncio.run(time_search(town.connect_to_validator())),
         pairs=pairs,
     )

@@ -29,7 +29,7 @@ TIMEOUT_SECONDS = 300
 class AgentProcess:
     """Starts the process.
 
-    With ``tokens``, each agent has a client of its own, and they go to ``urls`` in turn. Otherwise all share one.
+    Unless the agents share the client of the first, each has its own, and they go to ``urls`` in turn.
     """
 
     def __init__(
@@ -38,6 +38,7 @@ class AgentProcess:
         names: Sequence[str],
         *,
         tokens: Sequence[str],
+        shares_client: bool,
         ca_file: Path | None,
         code: Sequence[Path],
     ):
@@ -49,7 +50,13 @@ class AgentProcess:
             stdout=subprocess.PIPE,
         )
         self.pid = self._process.pid
-        self._settings = {"urls": urls, "names": names, "tokens": tokens, "ca_file": ca_file and str(ca_file)}
+        self._settings = {
+            "urls": urls,
+            "names": names,
+            "tokens": tokens,
+            "shares_client": shares_client,
+            "ca_file": ca_file and str(ca_file),
+        }
 
     def register(self) -> dict[str, Any]:
         """Connect and register the agents. Return the same report as ``move``."""
@@ -93,17 +100,20 @@ async def _act(agents: Sequence[ConnectedAgent], actions: Sequence[tuple[str, di
     print(json.dumps({"seconds": seconds, "cpu_seconds": cpu_used, "ids": ids, "latencies": latencies}), flush=True)
 
 
-async def _serve(urls: list[str], names: list[str], *, tokens: list[str], ca_file: str | None) -> None:
+async def _serve(
+    urls: list[str], names: list[str], *, tokens: list[str], shares_client: bool, ca_file: str | None
+) -> None:
     async with AsyncExitStack() as stack:
-        if tokens:
+        if shares_client:
+            shared = connect(urls[0], key=Ed25519Signer(bytes(32)), token=tokens[0], agents=names)
+            agents = await stack.enter_async_context(shared)
+        else:
             keys = (Ed25519Signer(digest(name.encode())) for name in names)
             clients = (
                 connect(urls[number % len(urls)], key=key, token=token, ca_file=ca_file, agent=name)
                 for number, (name, key, token) in enumerate(zip(names, keys, tokens, strict=True))
             )
             agents = [await stack.enter_async_context(client) for client in clients]
-        else:
-            agents = await stack.enter_async_context(connect(urls[0], key=Ed25519Signer(bytes(32)), agents=names))
         await _act(agents, [("agent.register", {"position": [0, 0]})])
         # The event loop keeps running between loads, so that the clients answer the server's pings.
         while line := await asyncio.to_thread(sys.stdin.readline):

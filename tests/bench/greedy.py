@@ -61,9 +61,7 @@ def compare_with_quiet_world(source: Path, quick: bool) -> Result:
     rounds, count = (1, 2) if quick else (5, 10)
     folder, modules, rng = source.with_name("players"), [build_module(source)], random.Random(1)
     with (
-        Validators(
-            folder, count=VALIDATORS, actions=plain_actions(), modules=modules, protected=True, tickets=True
-        ) as world,
+        Validators(folder, count=VALIDATORS, actions=plain_actions(), modules=modules, tls=True, tickets=True) as world,
         asyncio.Runner() as runner,
     ):
 

@@ -7,12 +7,15 @@ import statistics
 import time
 from pathlib import Path
 
+from agentworld_client import keys
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.observer import Origin, observe
-from tests.bench.old_worlds import prepare_towns
+from tests.bench.old_worlds import OBSERVER, prepare_towns
 from tests.bench.report import Result
 from tests.waiting import eventually
+
+IDENTITY_FILE = "observer.pem"
 
 
 def measure_join(work_dir: Path, quick: bool) -> list[Result]:
@@ -25,6 +28,7 @@ def measure_join(work_dir: Path, quick: bool) -> list[Result]:
     with old.copied_to(work_dir / "town") as town, town.running():
         address = f"127.0.0.1:{town.validator_config['p2p_port']}"
         origin = Origin(world_id=town.genesis.world_id, genesis_hash=genesis_hash(town.genesis), peers=[address])
+        keys.save(OBSERVER, work_dir / IDENTITY_FILE)
         # The first join warms up the validator and this process, and does not count.
         _, *seconds = [asyncio.run(join(origin, work_dir / f"node-{n}", town.height)) for n in range(1 + joins)]
     case = f"Town of {town.height:,} blocks: time until a new node is ready"
@@ -34,7 +38,7 @@ def measure_join(work_dir: Path, quick: bool) -> list[Result]:
 async def join(origin: Origin, data_dir: Path, height: int) -> float:
     """Return the seconds until a node with an empty data directory has the last block and is ready."""
     started = time.perf_counter()
-    async with observe(origin, folder=data_dir) as observer:
+    async with observe(origin, folder=data_dir, identity_file=data_dir.with_name(IDENTITY_FILE)) as observer:
         node = observer.node
         await eventually(
             lambda: node.ledger.height >= height and node.health.not_ready() is None,

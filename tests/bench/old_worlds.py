@@ -23,8 +23,10 @@ import pyrage
 import yaml
 
 from agentworld_client import keys
+from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import decode
+from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import ActionEnvelope, Genesis
 from agentworld_core.planning.topology import NEW_WORLD
@@ -45,6 +47,8 @@ QUICK_HEIGHT = 600
 CACHE_DIR = ROOT / "build"
 POPULATION = 100
 VALIDATOR = "aurora-0"
+OBSERVER = keys.generate()
+"""The identity of the node that ``join`` starts."""
 
 
 class OldWorld:
@@ -70,6 +74,9 @@ class OldWorld:
     def validator_pid(self) -> int:
         return json.loads((self.data_dir.parent / "pid").read_text())["pid"]
 
+    def connect_to_gateway(self) -> GatewayClient:
+        return GatewayClient(self.gateway_url, token_file=self.world_dir / DEFAULT_TOKEN_FILE)
+
     def connect_to_validator(self) -> GatewayClient:
         endpoint = find_endpoint(self.world_dir, VALIDATOR, client_port=self.validator_config["http_port"])
         return GatewayClient(endpoint.url, credentials=endpoint.credentials)
@@ -80,7 +87,7 @@ class OldWorld:
 
     async def commit_action(self) -> int:
         """Register a new agent, and return the height of that action."""
-        async with GatewayClient(self.gateway_url) as client:
+        async with self.connect_to_gateway() as client:
             (answer,) = await client.submit(registrations(agents(1, prefix=f"a{time.time_ns()}")), wait=True)
         assert answer["status"] == "committed", answer
         return answer["height"]
@@ -112,7 +119,8 @@ class OldWorld:
         """Start the S3 server, and write the manifests with its address."""
         identity = pyrage.x25519.Identity.from_str((self.folder / "identity.txt").read_text())
         storage, backup = {"objectStore": object_store(self.bucket_port)}, {"recipients": [str(identity.to_public())]}
-        documents = [resource("World", "aurora", validators={"replicas": 1}, storage=storage, backup=backup), SECRET]
+        spec = {"validators": {"replicas": 1}, "network": {"allowedPeers": [peer_id_of(OBSERVER.public_key)]}}
+        documents = [resource("World", "aurora", **spec, storage=storage, backup=backup), SECRET]
         if (rules := self.folder / "town.py").exists():
             code, source = {rules.name: rules.read_text()}, {"configMapRef": {"name": "town"}, "entry": rules.name}
             documents.append({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "town"}, "data": code})

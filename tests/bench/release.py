@@ -17,7 +17,7 @@ from tests.bench.rounds import IdleMeter, alternate, compare_cpu_time, compare_l
 from tests.bench.validators import Validators
 from tests.bench.workloads import PLAIN_AGENTS, plain_actions
 
-OURS, RELEASE, PROTECTED = "this version", f"agent-world {release_peer.VERSION}", "TLS and tickets"
+OURS, RELEASE, PLAYERS = "this version", f"agent-world {release_peer.VERSION}", "TLS and tickets"
 SEPARATE = "a client for each agent"
 
 
@@ -29,9 +29,9 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     Then 1,000 Python agents in one process share a client. After an untimed call that opens the connections, each calls
     ``act`` five times in a row, all at one follower.
 
-    The same agents also use a protected world of the current version, where each has its own client, TLS connection and
-    ticket. It is compared with the open world, in which each agent has its own client too. In both, the agents are
-    spread over all validators.
+    The same agents also use a world of the current version in which each has its own client, TLS connection and ticket.
+    It is compared with the default world, in which each agent has its own client too. In both, the agents are spread
+    over all validators.
 
     The peer has its own client and Rust extension. The CPU time of the agents' process counts against the rate, because
     it shares the cores. After a long pause between rounds, that process needs about 6 s to reopen 1,000 TLS
@@ -42,7 +42,7 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     options = {
         RELEASE: {"parameters": release_peer.PARAMETERS, "code": release_peer.prepare_release()},
         OURS: {},
-        PROTECTED: {"protected": True, "tickets": True},
+        PLAYERS: {"tls": True, "tickets": True},
     }
     with ExitStack() as stack:
         worlds = {
@@ -76,27 +76,26 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
             world.verify()
     quiet = f"{VALIDATORS} validators, a steady {QUIET_RATE} actions/s over HTTP"
     busy = f"{VALIDATORS} validators, {population:,} Python agents that call `act`"
-    protected = {"id": "release", "case": f"{busy}, with TLS and a ticket for each"}
+    players = {"id": "release", "case": f"{busy}, with TLS and a ticket for each"}
     shared = {"id": "release", "peer": RELEASE}
     return [
         compare_cpu_time(steady[OURS], steady[RELEASE], case=f"{quiet}: CPU time per action", goal=2.0, **shared),
         compare_latency(steady[OURS], steady[RELEASE], case=f"{quiet}: p50 latency", goal=1.0, **shared),
         compare_rates(acting[OURS], acting[RELEASE], case=busy, goal=2.4, **shared),
-        compare_rates(
-            acting[PROTECTED], acting[SEPARATE], peer=f"an open world with {SEPARATE}", goal=0.85, **protected
-        ),
+        compare_rates(acting[PLAYERS], acting[SEPARATE], peer=f"a default world with {SEPARATE}", goal=0.85, **players),
         report_overhead("release", "the two idle worlds and their agents", cores=idle.cores),
     ]
 
 
 def start_agents(stack: ExitStack, world: Validators, names: Sequence[str], *, shares_client: bool) -> AgentProcess:
     """Register agents. A shared client uses a follower, as the leader would save its gossip. The stack stops them."""
-    is_protected = world.credentials.tls is not None
+    are_players = world.credentials.tls is not None
     process = AgentProcess(
         [world.follower_url()] if shares_client else world.urls,
         names,
-        tokens=[] if shares_client else [issue_ticket(name) if is_protected else "" for name in names],
-        ca_file=world.material.folder / "ca.crt" if is_protected else None,
+        tokens=[issue_ticket(name) if are_players else world.credentials.token for name in names],
+        shares_client=shares_client,
+        ca_file=world.material.folder / "ca.crt" if are_players else None,
         code=world.code,
     )
     stack.enter_context(closing(process))

@@ -6,7 +6,7 @@ renewed on the API server. Any error ends the process, so that a benchmark never
 
 Pods are only marked as ready: none is scheduled, no volume is bound, and the module is built only once. A node's signed
 status rises by two heights a second, without blocks. Each World's Leases are renewed 21 times a minute, also for 0.2.0,
-whose nodes wrote 35. The nodes' watches are left out. No node fails or hangs, and no World uses TLS or a bucket.
+whose nodes wrote 35. The nodes' watches are left out. No node fails or hangs, and no World has a bucket.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from agentworld_client.errors import GatewayError
 from agentworld_client.nodes.signed_status import NONCE_HEADER, sign_status
 from agentworld_control.modules.build import BuiltModule, decode_build_output
 from agentworld_core.codec import decode, encode
+from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.ordering.lease import LeaseTimings, LeaseWrite
 from agentworld_core.planning.topology import WORLD_LABEL
@@ -122,19 +123,20 @@ class StandIn:
             self._worlds[namespace] = SimulatedWorld(self, namespace)
         self._worlds[namespace].on_event(kind, event, obj)
 
-    async def listen(self, world: SimulatedWorld, pod: str) -> tuple[str, asyncio.Server]:
-        """Open the HTTP port of a pod on an unused loopback address, and return the address and the listener."""
+    async def listen(self, world: SimulatedWorld, pod: str, tls: ssl.SSLContext | None) -> tuple[str, asyncio.Server]:
+        """Open the operator's port of a pod on an unused loopback address, and return the address and the listener."""
+        port = INTERNAL_PORT if tls else HTTP_PORT
         for _ in range(10_000):
             address = next(self._addresses)
             try:
-                listener = await asyncio.get_running_loop().create_server(self._node_server, address, HTTP_PORT)
+                listener = await asyncio.get_running_loop().create_server(self._node_server, address, port, ssl=tls)
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
                     raise
             else:
                 self._pods[address] = world, pod
                 return address, listener
-        raise OSError(f"port {HTTP_PORT} is in use on all loopback addresses; stop the program that listens on it")
+        raise OSError(f"port {port} is in use on all loopback addresses; stop the program that listens on it")
 
     async def answer_control_request(self, request: web.BaseRequest) -> web.Response:
         """Serve the benchmark: ``/live`` and ``/freeze`` switch the Worlds, and every path returns a report."""
@@ -259,10 +261,12 @@ class SimulatedWorld:
         for name, pod in pods.items():
             if label(pod, COMPONENT_LABEL) == "canary":
                 statuses[name] = {"phase": "Succeeded"}
-            elif name not in nodes.nodes and nodes.can_start(pod):
-                address, self._listeners[name] = await self._stand_in.listen(self, name)
-                nodes.start_node(pod, address)
-                statuses[name] = build_pod_status(pod, address)
+            elif name in nodes.nodes:
+                nodes.refresh_access(pod)
+            elif nodes.can_start(pod):
+                node, tls = nodes.start_node(pod)
+                node.address, self._listeners[name] = await self._stand_in.listen(self, name, tls)
+                statuses[name] = build_pod_status(pod, node.address)
         nodes.step()
         if LEADER in nodes.nodes and not self._holds_leases:
             self._holds_leases = True

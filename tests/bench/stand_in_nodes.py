@@ -6,6 +6,7 @@ import base64
 import dataclasses
 import hashlib
 import os
+import ssl
 from collections.abc import Sequence
 from typing import Any
 
@@ -23,6 +24,7 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
+from agentworld_node.access_file import _create_internal_context
 from agentworld_operator.resources.objects import NODE_ID, annotation, name_of, uid_of
 from agentworld_util.clock import unix_ms
 from tests.unit.operator.fake_kube import FakeKube, Object
@@ -65,13 +67,17 @@ class TownNodes(FakeNodes):
         self._documents: dict[str, dict[str, Any]] = {}
 
     def can_start(self, pod: Object) -> bool:
-        """Return whether the genesis and the keys that a pod mounts have arrived."""
-        secrets = [volume["secret"] for volume in pod["spec"]["volumes"] if volume["name"] in ("identity", "keys")]
+        """Return whether the genesis and the Secrets that a pod mounts have arrived."""
+        volumes = pod["spec"]["volumes"]
+        secrets = [volume["secret"] for volume in volumes if volume["name"] in ("identity", "keys", "access")]
         mounts = [("ConfigMap", f"{WORLD}-genesis"), *(("Secret", secret["secretName"]) for secret in secrets)]
         return all((kind, "default", name) in self.kube.objects for kind, name in mounts)
 
-    def start_node(self, pod: Object, address: str) -> None:
-        """Start the node of a pod. A validator uses the identity that it mounts, and a gateway generates one."""
+    def start_node(self, pod: Object) -> tuple[Node, ssl.SSLContext | None]:
+        """Start the node of a pod. Return it, and the context of its internal port, which the release's pods lack.
+
+        A validator uses the identity that it mounts, and a gateway generates one.
+        """
         name, identity = name_of(pod), Ed25519Signer(os.urandom(32))
         for secret in (volume["secret"] for volume in pod["spec"]["volumes"] if volume["name"] == "identity"):
             stored = self.kube.read("Secret", secret["secretName"])["data"][secret["items"][0]["key"]]
@@ -80,7 +86,12 @@ class TownNodes(FakeNodes):
         self.roles[node_id] = ("validator", "storage", "sequencer") if annotation(pod, NODE_ID) else ("gateway",)
         self.identities[name] = identity
         peer_id = peer_id_of(identity.public_key)
-        self.nodes[name] = Node(pod=name, uid=uid_of(pod), node_id=node_id, address=address, peer_id=peer_id)
+        node = self.nodes[name] = Node(pod=name, uid=uid_of(pod), node_id=node_id, address="", peer_id=peer_id)
+        self.refresh_access(pod)
+        return node, node.access and _create_internal_context(identity.seed, node.access.key)
+
+    def refresh_access(self, pod: Object) -> None:
+        self._load_access(self.nodes[name_of(pod)], pod)
 
     def step(self) -> None:
         super().step()

@@ -1,4 +1,4 @@
-"""The throughput of a validator with TLS and a token, relative to one without."""
+"""The throughput of a validator with TLS, relative to one with plain HTTP."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ LOADS = {
 def compare_with_plain_http(work_dir: Path, quick: bool) -> list[Result]:
     """Send ``agent.move`` actions in turn to two worlds of one validator, without a pause between blocks.
 
-    One world uses plain HTTP, and the other TLS with a bearer token. There are 13 pairs of runs of about 3 s, over 6 or
-    16 connections. The TLS work of the client shares the cores.
+    One world uses plain HTTP, and the other TLS. Both need a token. There are 13 pairs of runs of about 3 s, over 6
+    or 16 connections. The TLS work of the client shares the cores.
     """
     pairs, seconds = (2, 0.2) if quick else (13, 3.0)
     results = []
     with (
         Validators(work_dir / "plain", count=1, actions=plain_actions(), parameters=NO_PAUSE) as plain,
-        Validators(work_dir / "tls", count=1, actions=plain_actions(), parameters=NO_PAUSE, protected=True) as tls,
+        Validators(work_dir / "tls", count=1, actions=plain_actions(), parameters=NO_PAUSE, tls=True) as tls,
     ):
         for world in (plain, tls):
             world.load(PLAIN_AGENTS)

@@ -37,6 +37,8 @@ TIMEOUT_SECONDS = 300
 # A node that is starting changes its HTTP server once, and may never answer a request that arrives at that moment.
 PROBE_SECONDS = 2
 WAIT_QUERY = "wait=committed&timeout_s=120"
+# Like a kubelet, accept the self-signed certificate of an internal port.
+_MONITOR = Credentials(tls=ssl._create_unverified_context())
 
 
 class Validators:
@@ -44,8 +46,9 @@ class Validators:
 
     The rules must refuse the actions of the ``refused_kinds``, and accept all others.
 
-    If it is ``protected``, clients need TLS and a token, which are in ``credentials``. With ``tickets``, it also
-    accepts those of ``issue_ticket``. The nodes import their packages from the directories ``code``, if given.
+    As in a new World, clients need a token, which is in ``credentials``. With ``tls``, they use HTTPS, and with
+    ``tickets``, the world also accepts those of ``issue_ticket``. The nodes import their packages from the directories
+    ``code``, if given.
 
     The validators run on loopback, or each on one of ``hosts``. They are numbered from 0. Loads and checks leave out
     those whose number is in ``absent``.
@@ -60,7 +63,7 @@ class Validators:
         refused_kinds: Collection[str] = (),
         parameters: Parameters = NEW_WORLD,
         modules: Sequence[GenesisModule] = (),
-        protected: bool = False,
+        tls: bool = False,
         tickets: bool = False,
         code: Sequence[Path] = (),
         python: Path = Path(sys.executable),
@@ -72,13 +75,17 @@ class Validators:
         ports = free_ports(3 * count)
         self.p2p_ports = dict(zip(names, ports[:count], strict=True))
         self._http_ports = dict(zip(names, ports[count : 2 * count], strict=True))
-        self._internal_ports = dict(zip(names, ports[2 * count :], strict=True)) if protected else {}
-        self.credentials = write_access_file(folder, tickets=tickets) if protected else Credentials()
+        self._internal_ports = dict(zip(names, ports[2 * count :], strict=True))
+        self.credentials = write_access_file(folder, tls=tls, tickets=tickets)
         self.hosts = hosts
         self._addresses = [host.address for host in hosts] or ["127.0.0.1"] * count
         self.urls = [
-            f"{'https' if protected else 'http'}://{address}:{port}"
+            f"{'https' if tls else 'http'}://{address}:{port}"
             for address, port in zip(self._addresses, self._http_ports.values(), strict=True)
+        ]
+        self._internal_urls = [
+            f"https://{address}:{port}"
+            for address, port in zip(self._addresses, self._internal_ports.values(), strict=True)
         ]
         self.absent: set[int] = set()
         self.data_dir = self.material.node_folder(names[0]) / "data"
@@ -123,8 +130,8 @@ class Validators:
             mempool_max_per_source=0,
         )
         command = [self._python, "-m", "agentworld_node", "node", "--config", self.material.write_config(config)]
-        if port := self._internal_ports.get(name):
-            command += ["--access-file", self.material.folder / ACCESS_FILE, "--internal-port", str(port)]
+        command += ["--access-file", self.material.folder / ACCESS_FILE]
+        command += ["--internal-port", str(self._internal_ports[name])]
         if self.hosts:
             command = self.hosts[number].wrap(command)
         self._processes[number] = start(command, self.material.folder / f"{name}.log", code=self.code)
@@ -144,6 +151,10 @@ class Validators:
 
     def get(self, url: str, path: str, *, seconds: float = 60) -> bytes:
         return _get(url + path, self.credentials, seconds=seconds)
+
+    def monitor(self, url: str, path: str, *, seconds: float = 60) -> bytes:
+        """Read a probe or the metrics of the validator at ``url`` from its internal port."""
+        return _get(self._internal_urls[self.urls.index(url)] + path, _MONITOR, seconds=seconds)
 
     def heights(self) -> list[int]:
         return [json.loads(self.get(url, "/v1/status"))["head"]["height"] for url in self.present_urls]
@@ -282,11 +293,9 @@ class Validators:
     def _are_ready(self) -> bool:
         if any(process.poll() is not None for process in self._processes.values()):
             raise ChildProcessError(f"a validator has exited; see the logs in {self.material.folder}")
-        internal_urls = [f"https://127.0.0.1:{port}" for port in self._internal_ports.values()]
         try:
-            for url in internal_urls or self.urls:
-                # Like a kubelet, accept the self-signed certificate of an internal port.
-                _get(f"{url}/readyz", Credentials(tls=ssl._create_unverified_context()), seconds=PROBE_SECONDS)
+            for url in self.urls:
+                self.monitor(url, "/readyz", seconds=PROBE_SECONDS)
         except OSError:
             return False
         return True

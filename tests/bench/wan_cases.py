@@ -239,14 +239,15 @@ async def _submit(world: Validators, batches: Sequence[Sequence[ActionEnvelope]]
     """Send the batches to the validators in turn, without waiting for commits. Return the answer for each action."""
 
     async def submit_share(number: int) -> list[dict[str, Any]]:
-        async with GatewayClient(world.urls[number]) as client:
+        async with GatewayClient(world.urls[number], credentials=world.credentials) as client:
             return [answer for batch in batches[number::VALIDATORS] for answer in await client.submit(batch)]
 
     return list(itertools.chain(*await asyncio.gather(*map(submit_share, range(VALIDATORS)))))
 
 
 def _count_committed(world: Validators, url: str) -> int:
-    return int(float(re.search(rb"(?m)^agentworld_actions_committed_total (\S+)$", world.get(url, "/metrics"))[1]))
+    metrics = world.monitor(url, "/metrics")
+    return int(float(re.search(rb"(?m)^agentworld_actions_committed_total (\S+)$", metrics)[1]))
 
 
 def _wait_until_quiet(network: Network) -> None:

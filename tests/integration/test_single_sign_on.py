@@ -75,7 +75,7 @@ class Provider:
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Validators]:
-    with Validators(tmp_path_factory.mktemp("sso") / "world", count=1, actions=plain_actions(), protected=True) as it:
+    with Validators(tmp_path_factory.mktemp("sso") / "world", count=1, actions=plain_actions(), tls=True) as it:
         yield it
 
 
