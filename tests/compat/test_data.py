@@ -13,11 +13,14 @@ import pytest
 import yaml
 
 from agentworld_client import keys
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.agent import connect
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.audit.verifier import Verifier
+from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.access import ACCESS_FILE
 from agentworld_core.manifests.resources import without_retired_fields
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.state_records import ModuleStateRecord
@@ -157,6 +160,13 @@ async def test_restarted_world_serves_its_history_and_continues_it(release: Path
         assert (await inspector.state("agent/ada"))["value"]["position"] == [2, 9]
         report = await Verifier(await client.genesis(), replay=True).verify(client, up_to=height)
     assert report.height == height > 10
+
+
+async def test_restarted_world_needs_its_new_token(relic: ReleasedWorld) -> None:
+    async with GatewayClient(relic.gateway, credentials=Credentials()) as stranger:
+        with pytest.raises(GatewayError, match="token"):
+            await stranger.block(10)
+    assert json.loads((relic.folder / "access" / ACCESS_FILE).read_text())["peers"] == "Members"
 
 
 @pytest.mark.parametrize(

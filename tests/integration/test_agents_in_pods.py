@@ -31,7 +31,8 @@ async def test_one_seed_serves_all_clients_and_mcp_follows_its_token_files(tmp_p
     (tokens / "ada").write_text(OLD_TOKEN + "\n")
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
-        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client().url)
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.url())
+        monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", str(local.token_file))
         monkeypatch.setenv("XDG_DATA_HOME", str(seed))  # Not even root can write below a file.
         monkeypatch.setenv(SEED_VARIABLE, str(seed))
         async with connect(agent="ada") as ada:

@@ -48,7 +48,7 @@ def search(state, action):
         pass
 """
 MANIFESTS = (
-    world(4, network={"peers": "Members"}, gateway={"access": {"players": {}}}),
+    world(4, gateway={"access": {"players": {}}}),
     {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "race"}, "data": {"race.py": RULES}},
     resource("WorldModule", "race", world="aurora", source={"configMapRef": {"name": "race"}, "entry": "race.py"}),
 )

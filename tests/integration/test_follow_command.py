@@ -19,7 +19,7 @@ async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path:
     async with LocalWorld(tmp_path, world(2, gateway={"replicas": 2})) as local:
         await local.up()
         gateways = ["aurora-gateway-0", "aurora-gateway-1"]
-        urls = [local.client(name).url for name in gateways]
+        urls = [local.url(name) for name in gateways]
         words = ("follow", "--from", "1", "--count", str(BLOCKS), "-o", "json")
         chosen = [word for url in urls for word in ("--gateway", url)]
         follower = await asyncio.create_subprocess_exec(

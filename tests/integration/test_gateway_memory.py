@@ -60,26 +60,26 @@ OBJECT_DATA = {
 }
 
 
-def get(path: str, headers: str = "") -> bytes:
-    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode()
-
-
-def post(body: bytes, headers: str = "") -> bytes:
-    head = f"POST /v1/actions HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{headers}"
-    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
-
-
-def list_clients(height: int) -> Iterator[tuple[str, list[bytes]]]:
+def list_clients(height: int, token: str) -> Iterator[tuple[str, list[bytes]]]:
     """Yield each kind of client, with the request of each connection."""
+    usual = f"Host: localhost\r\nAuthorization: Bearer {token}\r\n"
+
+    def get(path: str, headers: str = "") -> bytes:
+        return f"GET {path} HTTP/1.1\r\n{usual}{headers}\r\n".encode()
+
+    def post(body: bytes, headers: str = "") -> bytes:
+        head = f"POST /v1/actions HTTP/1.1\r\n{usual}Content-Type: application/json\r\n{headers}"
+        return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
     past_streams = MAX_STREAMS // 2
     yield "streams of agents", [get(f"/v1/events?agent=a{n}") for n in range(MAX_AGENT_STREAMS - past_streams)]
-    yield "idle connections", [get("/livez")] * (MAX_CONNECTIONS - MAX_AGENT_STREAMS)
+    yield "idle connections", [get("/v1/head")] * (MAX_CONNECTIONS - MAX_AGENT_STREAMS)
     yield "live streams with gzip", [get("/v1/events", "Accept-Encoding: gzip\r\n")] * (MAX_STREAMS - past_streams)
     yield "streams of the past", [get("/v1/events?from=1"), get("/v1/events?from=1&agent=agent-0")] * past_streams
     paths = ["/v1/blocks", f"/v1/blocks/{height}", "/v1/state?prefix=object/", f"/v1/state?height={height - 1}"]
     yield "large responses", [get(path) for path in paths] * 64
     large_headers = "".join(f"X-{n}: {'x' * 8000}\r\n" for n in range(120))
-    yield "unfinished headers", [get("/livez", large_headers)[:-2]] * 256
+    yield "unfinished headers", [get("/v1/head", large_headers)[:-2]] * 256
     yield "unfinished bodies", [post(bytes(MAX_BODY_BYTES))[:-1]] * MAX_CONCURRENT_BODIES
     numbers = json.dumps([1.5] * (MAX_BODY_BYTES // 5 - 1)).encode()
     yield "compressed bodies", [post(gzip.compress(numbers), "Content-Encoding: gzip\r\n")] * MAX_CONCURRENT_BODIES
@@ -107,18 +107,18 @@ async def connect_all(sockets: ExitStack, port: int, requests: list[bytes]) -> l
     return clients
 
 
-def http_port(running: LocalWorld, node_id: str) -> int:
-    return int(json.loads((running.data / "nodes" / node_id / "config.json").read_text())["http_port"])
+def open_session(running: LocalWorld, node_id: str = GATEWAY, **options: Any) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(running.url(node_id), headers=running.headers, **options)
 
 
 def memory_mib(pid: int, field: str) -> int:
     return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
 
 
-async def report(name: str, pid: int, port: int) -> None:
+async def report(name: str, pid: int, running: LocalWorld) -> None:
     await asyncio.sleep(SETTLE_SECONDS)
     started = time.monotonic()
-    async with aiohttp.ClientSession() as session, session.get(f"http://127.0.0.1:{port}/v1/state") as response:
+    async with open_session(running) as session, session.get("/v1/state") as response:
         await response.read()
     memory = f"{memory_mib(pid, 'VmRSS')} MiB, peak {memory_mib(pid, 'VmHWM')} MiB"
     print(f"{name}: {memory}; a reader got {response.status} after {time.monotonic() - started:.1f} s", flush=True)
@@ -127,9 +127,9 @@ async def report(name: str, pid: int, port: int) -> None:
 async def commit_large_block(running: LocalWorld, actor: Agent, numbers: Iterator[int], data: Any) -> int:
     actions = [actor.act("object.create", {"object_id": f"o{next(numbers)}", "data": data}) for _ in range(58)]
     # In one request to the validator, because the client and gossip would both split it into several blocks.
-    url = f"http://127.0.0.1:{http_port(running, VALIDATOR)}/v1/actions?wait=committed&timeout_s=120"
+    url = "/v1/actions?wait=committed&timeout_s=120"
     body, headers = encode(Actions(tuple(actions))), {"Content-Type": "application/cbor"}
-    async with aiohttp.ClientSession() as session, session.post(url, data=body, headers=headers) as response:
+    async with open_session(running, VALIDATOR) as session, session.post(url, data=body, headers=headers) as response:
         receipts = (await response.json())["results"]
     assert all(receipt["ok"] for receipt in receipts), receipts[0]
     # A leader that is short of CPU time splits the actions too, which lowers the peak.
@@ -146,16 +146,16 @@ def paused(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-async def fill_mempool(port: int, fillers: list[Agent]) -> list[str]:
+async def fill_mempool(running: LocalWorld, fillers: list[Agent]) -> list[str]:
     """Submit large actions, and return their ids.
 
     Each agent has its own address and few actions. The gateway refuses heavier clients when its links are full.
     """
-    url, headers = f"http://127.0.0.1:{port}/v1/actions", {"Content-Type": "application/cbor"}
+    url, headers = "/v1/actions", {"Content-Type": "application/cbor"}
     accepted: list[str] = []
     for number, filler in enumerate(fillers, 1):
-        async with aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
+        async with open_session(
+            running, connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
         ) as session:
             for _ in range(LIGHT_ACTIONS):
                 # The object exists, so the action does not grow the state.
@@ -166,9 +166,8 @@ async def fill_mempool(port: int, fillers: list[Agent]) -> list[str]:
     return accepted
 
 
-async def is_committed(port: int, action_id: str) -> bool:
-    url = f"http://127.0.0.1:{port}/v1/actions/{action_id}"
-    async with aiohttp.ClientSession() as session, session.get(url) as response:
+async def is_committed(running: LocalWorld, action_id: str) -> bool:
+    async with open_session(running, VALIDATOR) as session, session.get(f"/v1/actions/{action_id}") as response:
         return bool((await response.json()).get("status") == "committed")
 
 
@@ -179,25 +178,24 @@ async def measure(folder: Path, data: Any) -> int:
     async with LocalWorld(folder, world(1, genesis={"maxStateBytes": MAX_STATE_BYTES}, mempool=mempool)) as running:
         await running.up()
         pid = running.note_processes()[GATEWAY]
-        port = http_port(running, GATEWAY)
+        port = running.port(GATEWAY)
         (actor, *fillers), numbers = agents(1 + MEMPOOL_ACTIONS // LIGHT_ACTIONS), count()
         async with running.client(GATEWAY) as client:
             await client.submit(registrations([actor, *fillers]), wait=True)
         for _ in range(LARGE_BLOCKS):
             height = await commit_large_block(running, actor, numbers, data)
-        await report(f"full blocks up to height {height}", pid, port)
+        await report(f"full blocks up to height {height}", pid, running)
         with ExitStack() as sockets:
             with paused(running.note_processes()[VALIDATOR]):  # otherwise it would empty the mempool
-                waiting = await fill_mempool(port, fillers)
-                await report(f"{len(waiting)} actions in the mempool", pid, port)
-                for name, requests in list_clients(height):
+                waiting = await fill_mempool(running, fillers)
+                await report(f"{len(waiting)} actions in the mempool", pid, running)
+                for name, requests in list_clients(height, running.token):
                     await connect_all(sockets, port, requests)
-                    await report(f"{len(requests)} {name}", pid, port)
-            validator_port = http_port(running, VALIDATOR)
-            await until(lambda: is_committed(validator_port, waiting[-1]), "the mempool is empty", seconds=120)
-            await report("the mempool is committed", pid, port)
+                    await report(f"{len(requests)} {name}", pid, running)
+            await until(lambda: is_committed(running, waiting[-1]), "the mempool is empty", seconds=120)
+            await report("the mempool is committed", pid, running)
             await commit_large_block(running, actor, numbers, data)
-            await report("another full block", pid, port)
+            await report("another full block", pid, running)
         return memory_mib(pid, "VmHWM")
 
 
@@ -208,8 +206,9 @@ async def test_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Pat
     assert await measure(tmp_path, OBJECT_DATA[content]) < LIMIT_MIB
 
 
-async def count_sockets(port: int) -> int:
-    async with aiohttp.ClientSession() as session, session.get(f"http://127.0.0.1:{port}/metrics") as response:
+async def count_sockets(running: LocalWorld) -> int:
+    url = f"{running.owner(GATEWAY).url}/metrics"
+    async with aiohttp.ClientSession() as session, session.get(url, ssl=False) as response:
         return int(re.findall(r"^agentworld_http_sockets (\d+)", await response.text(), re.MULTILINE)[0])
 
 
@@ -218,22 +217,23 @@ async def test_sockets_that_flood_and_do_not_read_stay_within_the_amount_for_cli
     raise_open_file_limit()
     async with LocalWorld(tmp_path, world(1)) as running:
         await running.up()
-        pid, port = running.note_processes()[GATEWAY], http_port(running, GATEWAY)
+        pid, port = running.note_processes()[GATEWAY], running.port(GATEWAY)
         (actor,) = agents(1)
         (registration,) = registrations([actor])
         async with running.client(GATEWAY) as client:
             await client.submit([registration], wait=True)
         repeated = masked_frame(encode(registration))
         forged = masked_frame(encode(dataclasses.replace(registration, action_id="0" * 64, payload_cbor=bytes(60_000))))
-        await report("no sockets", pid, port)
+        handshake = HANDSHAKE[:-2] + f"Authorization: Bearer {running.token}\r\n\r\n".encode()
+        await report("no sockets", pid, running)
         with ExitStack() as stack:
-            clients = await connect_all(stack, port, [HANDSHAKE + repeated] * (MAX_SOCKETS - 1))
+            clients = await connect_all(stack, port, [handshake + repeated] * (MAX_SOCKETS - 1))
 
             async def are_all_open() -> bool:
-                return await count_sockets(port) == len(clients)
+                return await count_sockets(running) == len(clients)
 
             await until(are_all_open, "all sockets are open")
-            await report(f"{len(clients)} idle sockets", pid, port)
+            await report(f"{len(clients)} idle sockets", pid, running)
             for name, senders, data in (
                 ("read no results", clients[:100], repeated * 1000),
                 ("send unfinished messages", clients[100:2000], forged[:-1]),
@@ -243,11 +243,8 @@ async def test_sockets_that_flood_and_do_not_read_stay_within_the_amount_for_cli
                 for sender in senders:
                     with suppress(ConnectionError, BlockingIOError):  # the gateway may evict it, or not read from it
                         sender.send(data)
-                await report(f"{len(senders)} sockets that {name}, {await count_sockets(port)} open", pid, port)
-            async with (
-                aiohttp.ClientSession() as session,
-                session.ws_connect(f"ws://127.0.0.1:{port}/v1/socket") as new,
-            ):
+                await report(f"{len(senders)} sockets that {name}, {await count_sockets(running)} open", pid, running)
+            async with open_session(running) as session, session.ws_connect("/v1/socket") as new:
                 (result,) = await SocketRoute(new).ask(actor.act("agent.move", {"to": [1, 1]}))
             assert result["ok"]
         assert memory_mib(pid, "VmHWM") < CLIENTS_MIB

@@ -83,7 +83,7 @@ def manifests(provider: Provider, **changes: Any) -> list[dict[str, Any]]:
     bundle = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca"}}
     trust = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
     return [
-        world(1, network={"peers": "Members"}, gateway={"access": {"players": players}}, trust=trust),
+        world(1, gateway={"access": {"players": players}}, trust=trust),
         {**bundle, "data": {"ca.crt": provider.authority.pem}},
     ]
 

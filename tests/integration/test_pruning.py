@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pyrage
 import pytest
 import yaml
@@ -20,7 +21,6 @@ from agentworld_supervisor.ports import free_port
 from tests.history_questions import ask_random_questions, read_everything
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, verify, world
-from tests.unit.node.running import get
 from tests.waiting import until
 
 GATEWAY = "aurora-gateway-0"
@@ -31,6 +31,11 @@ async def run_json(*words: str) -> dict[str, Any]:
     result = await run_cli(*words, "-o", "json")
     assert result.returncode == 0, result.stderr
     return dict(json.loads(result.stdout))
+
+
+async def get(local: LocalWorld, path: str) -> tuple[int, str]:
+    async with aiohttp.ClientSession(local.url(GATEWAY), headers=local.headers) as http, http.get(path) as response:
+        return response.status, await response.text()
 
 
 async def wait_until_pruned(local: LocalWorld, *node_ids: str) -> None:
@@ -75,7 +80,7 @@ async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(
             await check_events(local, tmp_path, port, monkeypatch)
 
         async with local.client(GATEWAY) as client:
-            status, text = await get(client.url, f"/v1/blobs/{'ab' * 32}")  # the blocks may still be cached
+            status, text = await get(local, f"/v1/blobs/{'ab' * 32}")  # the blocks may still be cached
             assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
             (receipt,) = await client.submit(moves(actors, 1), wait=True)
         await local.when(lambda state: "unreachable" in state.storage.bucket_problem, "the outage is reported")
@@ -95,9 +100,9 @@ async def check_commands(local: LocalWorld, folder: Path, height: int) -> None:
         url, (action,) = client.url, (await client.block(21)).batch.actions
     assert (await run_json("debug", action.action_id, "--gateway", url))["height"] == 21
     assert (await run_json("inspect", "receipt", action.action_id, "--gateway", url))["height"] == 21
-    status, text = await get(url, f"/v1/events?from=1&to={height}")
+    status, text = await get(local, f"/v1/events?from=1&to={height}")
     assert (status, text.count("event: block")) == (200, height)
-    assert (await get(url, "/v1/state?height=21"))[0] == 200
+    assert (await get(local, "/v1/state?height=21"))[0] == 200
     assert (await verify(url))["height"] >= height
     assert (await run_json("export", str(folder / "world.tar"), "--gateway", url))["height"] >= height
     fork = ["fork", "--as", "future", "--height", "21", "--gateway", url, "--data", str(folder / "future")]
@@ -106,8 +111,7 @@ async def check_commands(local: LocalWorld, folder: Path, height: int) -> None:
 
 async def check_events(local: LocalWorld, folder: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ask every source the same question. Only the pruned data directory cannot answer it."""
-    async with local.client(GATEWAY) as client:
-        url = client.url
+    url = local.url(GATEWAY)
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", SECRET["stringData"]["accessKeyId"])
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET["stringData"]["secretAccessKey"])

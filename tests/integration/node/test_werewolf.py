@@ -113,7 +113,6 @@ def manifests(*more):
     # Blocks are small and slow, so that the flood stays a backlog and a busy machine does not count as lost blocks.
     settings = {
         "gateway": {"access": {"players": {}}},
-        "network": {"peers": "Members"},
         "consensus": {"blockInterval": "500ms", "maxActions": 8},
         "genesis": {"maxStateBytes": 256 * 1024},
     }
