@@ -179,6 +179,7 @@ class NodeSettings:
       height in it.
     - ``instance``: what tells these nodes from a copy of them.
     - ``place``: the pods that belong to the instance. It is read only at startup.
+    - ``token_secrets``: on Kubernetes, ``NAMESPACE/PREFIX`` of the Secrets of generated tokens, for refusals to name.
     - ``revision``: the control plane's name for these settings. A node reports it as ``settings_revision``, which tells
       the control plane whether the node's status describes the current bucket or a former one.
     """
@@ -202,7 +203,13 @@ class NodeSettings:
     restored: RestoreSpec | None = None
     instance: Instance = Instance()
     place: Place = Place()
+    token_secrets: Annotated[str, text(512)] = ""
     revision: Annotated[str, text()] = ""
+
+    @property
+    def world_folder(self) -> str:
+        """The directory of a local world, which holds its lease files. It is empty for any other node."""
+        return self.reconcile_lease.rpartition("/")[0]
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize the settings to JSON-compatible data for ``from_dict``, omitting default values."""

@@ -22,6 +22,7 @@ from agentworld_core.access import (
     HIDE_ALWAYS,
     HIDE_AUTO,
     HIDE_SECRETS_HEADER,
+    INVALID_TOKEN,
     PLAYER_TOKEN_HEADER,
     ROLE_LIMIT_HEADER,
     AccessPolicy,
@@ -29,6 +30,7 @@ from agentworld_core.access import (
     Role,
     authenticate,
     authorize,
+    is_signed_token,
     limit_role,
     missing_issuer_token_error,
     missing_player_token_error,
@@ -40,10 +42,13 @@ from agentworld_core.world.agent_keys import AGENT_BANNED
 from agentworld_node.access_file import AccessFile
 from agentworld_node.api.connections import Connection, connection_of
 from agentworld_node.api.handshake import PLAYER_TOKEN_PREFIX, PROTOCOL_HEADER, TOKEN_PREFIX, offered_token
+from agentworld_node.api.hosts import is_proxied
 from agentworld_node.api.permits import Attempt, Permit
 from agentworld_node.api.requests import Handler
 from agentworld_node.api.shares import GUEST_AGENT_HEADER
 from agentworld_node.api.tls import tls_required_error
+from agentworld_node.api.token_places import describe_token_places
+from agentworld_node.config_files import SettingsFile
 from agentworld_node.metrics import Metrics
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey, issuer_unavailable_error
 from agentworld_node.revoked_tokens import check_not_revoked
@@ -73,12 +78,14 @@ class Guard:
         access: AccessFile | None,
         metrics: Metrics,
         *,
+        settings: SettingsFile,
         is_banned: Callable[[str], bool],
         has_secrets: Callable[[], bool],
     ):
         self._roles = roles
         self._access = access
         self._metrics = metrics
+        self._settings = settings
         self._is_banned = is_banned
         self._has_secrets = has_secrets
         self._players = None if access is None else PlayerVerifier(access.issuer_keys)
@@ -89,7 +96,7 @@ class Guard:
     async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Run the handler if the request is allowed, and otherwise raise the reason."""
         connection = connection_of(request)
-        client = connection.before_write = None
+        attempt = client = connection.before_write = None
         try:
             attempt = self._describe(request, connection)
             permit = connection.permit
@@ -105,6 +112,8 @@ class Guard:
                 self._grant(permit, client)
         except AgentWorldError as error:
             self._metrics.count("agentworld_http_denied_total", code=error.code)
+            if attempt is not None and (places := self._find_token_places(request, attempt, error)):
+                error.message = f"{error.message}. {places}"
             raise
         finally:
             connection.identify(client)
@@ -120,6 +129,18 @@ class Guard:
             connections.discard(connection)
             if not connections:
                 del self._in_progress[attempt]
+
+    def _find_token_places(self, request: web.Request, attempt: Attempt, error: AgentWorldError) -> str:
+        """Return where the tokens are that a refused client lacks. Guests and players get theirs from a person."""
+        clients = None if self._access is None else self._access.policy.clients
+        if clients is None or error.reason not in ("missing_token", INVALID_TOKEN):
+            return ""
+        if attempt.role_limit is not None or is_signed_token(attempt.token or ""):
+            return ""
+        accepted = {grant.name for grant in clients.tokens}
+        return describe_token_places(
+            self._settings.content, attempt.required, accepted=accepted, is_remote=is_proxied(request)
+        )
 
     def recheck(self, connection: Connection) -> AgentWorldError | None:
         """Return the reason why the current request of a connection may not submit any more, or None if it may."""

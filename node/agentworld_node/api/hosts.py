@@ -55,8 +55,12 @@ def _is_allowed_host(request: web.Request, configured: Collection[str]) -> bool:
     # A reverse proxy on this machine may forward its public name, together with its own port. A browser in a rebinding
     # attack cannot imitate that, because it always names the port that it connected to.
     own_port = request.transport.get_extra_info("sockname")[1] if request.transport else None
-    is_proxied = any(header in request.headers for header in _PROXY_HEADERS)
-    return is_proxied and int(port or 80) != own_port
+    return is_proxied(request) and int(port or 80) != own_port
+
+
+def is_proxied(request: web.Request) -> bool:
+    """Return whether a proxy says that it has forwarded a request."""
+    return any(header in request.headers for header in _PROXY_HEADERS)
 
 
 @functools.lru_cache(maxsize=16)

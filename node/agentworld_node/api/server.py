@@ -144,6 +144,7 @@ def build_app(node: Node) -> web.Application:
         {operation.route.handler: operation.role for operation in operations},
         node.access_file,
         node.metrics,
+        settings=node.settings_file,
         is_banned=lambda agent_id: (
             node.access_file is not None
             and node.ledger.executes

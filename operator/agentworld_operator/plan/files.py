@@ -11,6 +11,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from agentworld_control.access_tokens import token_secret_name
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.resources import Metadata
@@ -178,6 +179,7 @@ def node_config_map(
         reconcile_lease=objects.reconcile_lease(world.name),
         replay_lease=objects.redelivery_lease(world.name),
         secrets_folder=SINKS_DIR,
+        token_secrets=f"{world.metadata.namespace}/{token_secret_name(world.name, '')}",
         reached=reached,
         sealed=sealed or SealedKeys(),
         restored=restored,

@@ -47,7 +47,11 @@ async def test_other_tasks_run_while_the_guard_checks_many_requests_again(monkey
     """After a change of the policy, every player token needs a new signature check."""
     monkeypatch.setattr(guard, "RECHECK_INTERVAL_SECONDS", 0)
     monkeypatch.setattr(guard.Guard, "_current_client", Mock(side_effect=Unauthenticated("is revoked")))
-    checker, aborted, progress = guard.Guard({}, Mock(), Metrics(), is_banned=bool, has_secrets=bool), set(), []
+    checker, aborted, progress = (
+        guard.Guard({}, Mock(), Metrics(), settings=Mock(), is_banned=bool, has_secrets=bool),
+        set(),
+        [],
+    )
 
     def abort(number):
         if not aborted:
