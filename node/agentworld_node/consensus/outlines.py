@@ -75,8 +75,8 @@ class OutlineExchange:
         return self._topic, encode(build_outline(body.batch, action_root=body.block.action_root))
 
     def note_decided(self, height: int) -> None:
-        """Drop the batches below a decided height. Peers may still need those of that height."""
-        for root in [root for root, batch in self.batches.items() if batch.height < height]:
+        """Drop all batches but those of the last two decided heights, which a peer on a slow link may still need."""
+        for root in [root for root, batch in self.batches.items() if batch.height < height - 1]:
             del self.batches[root]
 
     async def rebuild(self, fetch: BatchFetch) -> tuple[str, ActionBatch] | None:

@@ -12,7 +12,7 @@ from tests.simulation.nodes.slow_links import with_load
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", few_of(range(6), 1, 1))
+@pytest.mark.parametrize("seed", few_of(range(8), 1, 1))
 @pytest.mark.parametrize(
     ("load", "leaseless"), [("burst", False), ("burst", True), ("flood", False), ("returning", False)]
 )
