@@ -66,9 +66,13 @@ async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(
     async with LocalWorld(tmp_path, world(1, **spec), SECRET) as local:
         with serving(tmp_path, port):
             await local.up()
-            async with local.client() as client:
+            async with local.client() as client, local.client(GATEWAY) as gateway:
                 receipt, *_ = await client.submit(registrations(actors), wait=True)
-                while receipt["height"] <= PAGE_ROWS + SNAPSHOT_INTERVAL:
+                # A gateway deletes blocks only after a snapshot, so it must have done that before it is killed.
+                while (
+                    receipt["height"] <= PAGE_ROWS + SNAPSHOT_INTERVAL
+                    or (await gateway.status())["first_height"] <= PAGE_ROWS
+                ):
                     (receipt,) = await client.submit(moves(actors, 1), wait=True)
             await wait_until_pruned(local, "aurora-0")
             await local.kill()
