@@ -454,7 +454,7 @@ LISTED_ISSUER = ISSUER | {"idClaim": "email", "claims": {"groups": ["staff", "pl
 
 
 def players(fields: dict[str, Any], **access: Any) -> dict[str, Any]:
-    return world("gateway.access", {"players": fields, **access}, network={"peers": "Members"})
+    return world("gateway.access", {"players": fields, **access})
 
 
 def token(**fields: Any) -> dict[str, Any]:
@@ -499,12 +499,16 @@ EXPOSURE = [
     Case("a token in capitals", token(name="Team"), format_of("spec.gateway.access.tokens[].name")),
     Case("a generation of a given token", token(secretRef={"name": "a"}, generation=2), Rule("self.generation == 1")),
     Case("players in a closed network", world("gateway.access.anonymous", "Player", network={"peers": "Members"})),
-    Case("players in an open network", token(role="Player"), Rule("anonymous != 'Player'")),
+    Case("a player's token", token(role="Player")),
+    Case("players in an open network",
+         world("gateway.access.tokens", [{"name": "team", "role": "Player"}], network={"peers": "Anyone"}),
+         Rule("anonymous != 'Player'")),
     Case("players beside anonymous readers",
          world("gateway.access", {"anonymous": "Read", "tokens": [{"name": "team", "role": "Player"}]},
                network={"peers": "Members"}), Rule("self.anonymous in")),
     Case("tickets", players({})),
-    Case("tickets in an open network", world("gateway.access.players", {}), Rule("anonymous != 'Player'")),
+    Case("tickets in an open network", world("gateway.access.players", {}, network={"peers": "Anyone"}),
+         Rule("anonymous != 'Player'")),
     Case("tickets beside anonymous players", players({}, anonymous="Player"), Rule("self.anonymous == 'None'")),
     Case("tickets beside a shared token", players({}, tokens=[{"name": "all", "role": "Player"}]),
          Rule("!(has(self.players)")),
