@@ -513,10 +513,7 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
             " another party"
         )
         if any(key_id in observed.membership.history.owners for key_id in observed.membership.active.values()):
-            message = (
-                "the other parties have removed this party, so it only follows the world. To rejoin, send its card to"
-                " another party"
-            )
+            message = "the other parties have removed this party. To rejoin, send its card to another party"
         yield true(kind, reasons.NOT_ADMITTED, f"{message}, which then runs `agentworld governance prepare admit`")
     elif joining:
         yield true(kind, reasons.JOINING, f"these validators are syncing before they can vote: {listing(joining)}")

@@ -17,10 +17,10 @@ from agentworld_core.planning.topology import (
     Topology,
     build_node_config,
     build_node_settings,
-    remote_peer_entries,
 )
 from agentworld_node.network.interface import split_address
 from agentworld_supervisor.endpoints import find_endpoint, read_internal_port
+from agentworld_supervisor.joining import prepare_peering
 from agentworld_supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_supervisor.processes import NodeProcess, rotate_log, terminate_leftover
 from agentworld_supervisor.world_dir import WorldDir
@@ -56,6 +56,7 @@ class Fleet:
         self._has_tls = False
         self._internal_ports: dict[str, int] = {}  # of the started nodes
         self._remote_peers: list[dict[str, object]] = []
+        self._passes: dict[str, str] = {}
         self.instance = Instance()
 
     @property
@@ -158,7 +159,7 @@ class Fleet:
         ``directory`` is the latest known membership directory, which provides the addresses of other parties.
         """
         if directory is not None:
-            self._remote_peers = remote_peer_entries(topology, directory)
+            self._remote_peers, self._passes = prepare_peering(self._world_dir, topology, directory=directory)
         self._has_tls = topology.world.spec.gateway.tls is not None
         candidates = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
         port_holders = [name for name in candidates if name in self._processes and self._has_entry_port(name)]
@@ -168,7 +169,9 @@ class Fleet:
         for node_id in self._processes:  # recreates a deleted record, without which the node would be unreachable
             self._world_dir.save_internal_port(node_id, self._internal_ports[node_id])
         self._world_dir.save_entry_port(self._entry_port)
-        self._world_dir.save_settings(dataclasses.replace(build_node_settings(topology), instance=self.instance))
+        self._world_dir.save_settings(
+            dataclasses.replace(build_node_settings(topology), instance=self.instance, passes=self._passes)
+        )
         self._save()
 
     async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, postponed: Collection[str] = ()) -> bool:

@@ -44,7 +44,7 @@ ACCESS_FILES = "access/" + written(rf"{POLICY_FILES}|ca\.crt") + "|tokens/" + wr
 TOP_LEVEL_NAMES = "|".join(
     [
         "access|deployments|keys|nodes|revocations|secrets|tokens|unsigned",
-        written(r"(genesis|directory|next-directory|renewal)\.cbor|share\.(json|private|([0-9.]+\.)?pem)"),
+        written(r"(genesis|directory|next-directory|renewal)\.cbor|invitation|share\.(json|private|([0-9.]+\.)?pem)"),
         written(r"(supervisor|lease|reconcile|peers|settings|gateway|time|instance|confirmations)\.json"),
         r"supervisor\.(log|out)(\.1)?|(lease|reconcile)\.json\.[0-9]{12}|\.(world\.json|links)\..+",
     ]

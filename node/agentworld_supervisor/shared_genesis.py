@@ -6,6 +6,8 @@ and send back their signatures.
 
 The nodes of a running world respond to the same request with their genesis, which is how later parties obtain it. No
 peer is trusted: the response must match the genesis hash in the invitation.
+
+A genesis has the rules and the initial state, so a draft is sent only to the validators that it lists.
 """
 
 from __future__ import annotations
@@ -14,12 +16,14 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
-from collections.abc import AsyncIterator, Callable, Sequence
+import secrets
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import cast
 
 from agentworld_client.nodes.clock_skew import find_skews
 from agentworld_control.signature_collector import governance_signers
+from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
@@ -27,16 +31,18 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft, strip_signatures
 from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
+from agentworld_core.peer_admission import PeerAdmission
 from agentworld_core.planning.genesis import check_founded_together
 from agentworld_core.planning.topology import Topology
 from agentworld_node.membership.draft_exchange import FOUNDING
-from agentworld_node.network.interface import MIB, Network, Peer, check_not_refused
+from agentworld_node.network.interface import MIB, Network, Peer, PeerRefused, check_not_refused
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.block_sync import BLOCKS_PER_REQUEST, BYTES_PER_RESPONSE, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_supervisor.fleet import bind_address
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.clock import timestamp, unix_ms
 
 MAX_DRAFT_BYTES = 4 * MIB
 """The size limit of a genesis draft, which must fit into a single network request."""
@@ -59,6 +65,7 @@ class GenesisExchange:
     def __init__(self, network: Network, world_dir: WorldDir, topology: Topology):
         self._network = network
         self._world_dir = world_dir
+        self._party = topology.party
         self._signers = governance_signers(world_dir, topology)
 
     async def collect(self, draft: Draft, *, on_waiting: Callable[[Draft], None]) -> Genesis:
@@ -73,11 +80,18 @@ class GenesisExchange:
             draft = self._store(draft, read_draft(data, file=peer_id) if data else None)
             return draft.encode()
 
+        self._admit_only_founders(draft)
         self._network.serve(FOUNDING, handle_request)
         while not (draft := self._store(draft, None)).is_final:
             on_waiting(self._signed(draft))
             await asyncio.sleep(POLL_SECONDS)
         return cast("Genesis", draft.document)
+
+    def _admit_only_founders(self, draft: Draft) -> None:
+        """Disconnect and refuse all peers except for the validators that a genesis draft lists."""
+        members = cast("Genesis", draft.document).directory.members
+        policy = AccessPolicy(internal_key=secrets.token_hex(32), peers="Members")
+        self._network.restrict(PeerAdmission(policy=policy, peer_ids=frozenset(member.peer_id for member in members)))
 
     def _store(self, draft: Draft, received: Draft | None) -> Draft:
         """Merge the signatures from the draft's file and from a ``received`` copy, then store and return the draft.
@@ -143,7 +157,7 @@ class GenesisExchange:
                 return draft
             if mismatch is not None and len(self._network.connected()) >= len(invitation.peers):
                 break
-            check_not_refused(self._network, at_least=len(invitation.peers))
+            self._check_not_refused(invitation, at_least=len(invitation.peers))
             await asyncio.sleep(POLL_SECONDS)
         addresses = ", ".join(invitation.peers)
         if mismatch is not None:
@@ -151,11 +165,31 @@ class GenesisExchange:
                 f"the nodes at {addresses} have a different genesis than the invitation ({invitation.genesis_hash})"
             )
             raise HashMismatch(message, remedy="ask for a new invitation")
-        check_not_refused(self._network)
+        self._check_not_refused(invitation, at_least=1)
         remedy = (
             "check that `agentworld bootstrap` or the world is running there, and that no firewall blocks these ports"
         )
         raise NotAvailable(f"no node responded at {addresses or 'the address of this party'}", remedy=remedy)
+
+    def _check_not_refused(self, invitation: Invitation, *, at_least: int) -> None:
+        """Raise PeerRefused with a remedy for a joining party, if at least that many peers refuse it."""
+        try:
+            check_not_refused(self._network, at_least=at_least)
+        except PeerRefused as error:
+            grant = invitation.grant
+            if grant is None:
+                cause = "the world lists none of its validators, and it has no invitation for a new party"
+            elif grant.expires_at_ms <= unix_ms():
+                cause = f"its invitation expired at {timestamp(grant.expires_at_ms)}"
+            else:
+                cause = "it was removed, or the parties or the inviting party's key have changed since its invitation"
+            remedy = (
+                "ask a party for a new invitation from `agentworld invite`, or have it admit the card that"
+                f" `agentworld card {self._party}` writes, and try again. If you have already sent a card, set --data"
+                " to the directory in which you created it"
+            )
+            message = f"the nodes at {', '.join(invitation.peers)} refuse party {self._party}: {cause}"
+            raise PeerRefused(message, remedy=remedy) from error
 
     async def early_votes(self, genesis: Genesis) -> EarlyVotes:
         """Fetch the world's first blocks from a peer, and return the members that have provably voted for them.
@@ -198,6 +232,8 @@ class GenesisExchange:
         A draft that is already complete is returned at once. ``on_waiting`` is called with the current draft before
         each attempt.
         """
+        if draft.lacks():
+            self._admit_only_founders(draft)
         while draft.lacks():
             on_waiting(draft)
             await asyncio.sleep(POLL_SECONDS)
@@ -215,9 +251,9 @@ class GenesisExchange:
 
 @asynccontextmanager
 async def open_genesis_exchange(
-    world_dir: WorldDir, topology: Topology, peers: Sequence[str]
+    world_dir: WorldDir, topology: Topology, invitation: Invitation
 ) -> AsyncIterator[GenesisExchange]:
-    """Start a temporary network endpoint for exchanging the genesis with the parties at the addresses ``peers``.
+    """Start a temporary network endpoint for exchanging the genesis with the parties at an invitation's addresses.
 
     It both dials and accepts connections, because one of two parties may be behind a NAT router.
     """
@@ -226,7 +262,9 @@ async def open_genesis_exchange(
     config = NetworkConfig(seed=world_dir.identity(first.node_id).seed, listen_host=host, listen_port=port)
     network = TlsNetwork(config, libp2p=lambda: False)
     own_addresses = [node.address for node in topology.members]
-    network.set_peers([Peer("", (address,)) for address in peers if address not in own_addresses])
+    network.set_peers([Peer("", (address,)) for address in invitation.peers if address not in own_addresses])
+    if invitation.grant is not None:
+        network.restrict(PeerAdmission(own_pass=invitation.grant.issue_pass(network.peer_id)))
     serve_time(network)
     await network.start()
     try:
@@ -251,5 +289,5 @@ async def fetch_pinned_genesis(world_dir: WorldDir, topology: Topology) -> Genes
             "must set genesisHash and peers; this party has not joined a world yet", field="spec.join", remedy=remedy
         )
     invitation = Invitation(world_id=spec.world_id, genesis_hash=spec.join.genesis_hash, peers=spec.join.peers)
-    async with open_genesis_exchange(world_dir, topology, invitation.peers) as exchange:
+    async with open_genesis_exchange(world_dir, topology, invitation) as exchange:
         return cast("Genesis", (await exchange.fetch_draft(invitation)).document)

@@ -93,10 +93,10 @@ def bootstrap(
         print_note(f"\nSend this command to the other parties:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
-            async with open_genesis_exchange(party.world_files, party.topology, invitation.peers) as exchange:
+            async with open_genesis_exchange(party.world_files, party.topology, invitation) as exchange:
                 return await exchange.collect(draft, on_waiting=create_wait_reporter())
 
-        party.adopt_genesis(asyncio.run(collect()), invitation.peers)
+        party.adopt_genesis(asyncio.run(collect()), invitation)
     return up(data=world_dir, port=port, detach=detach, output=output)
 
 

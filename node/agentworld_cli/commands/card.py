@@ -60,8 +60,6 @@ def _card_answer(party_card: Card) -> Answer:
                 f"warning: {address} is reachable only from this machine;"
                 " parties on other machines need a different --address"
             )
-        peer_ids = ", ".join(member.peer_id for member in party_card.members)
-        print_line(f"To join a world with a closed peer network, ask its parties to add to allowedPeers: {peer_ids}")
         print_line(
             "Send the card to the founder of the world, or create the world yourself: agentworld bootstrap WORLD CARD…"
         )

@@ -78,7 +78,7 @@ def join(
     with open_party(name, data, address or [], new=True) as party:
 
         async def agree() -> tuple[Genesis, bool]:
-            async with open_genesis_exchange(party.world_files, party.topology, parsed_invitation.peers) as exchange:
+            async with open_genesis_exchange(party.world_files, party.topology, parsed_invitation) as exchange:
                 draft = await exchange.fetch_draft(parsed_invitation)
                 votes = await exchange.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
                 print_genesis(draft, votes)
@@ -97,7 +97,7 @@ def join(
                 ), is_founder
 
         genesis, is_founder = asyncio.run(agree())
-        party.adopt_genesis(genesis, parsed_invitation.peers)
+        party.adopt_genesis(genesis, parsed_invitation)
         if not is_founder:
             file = write_card(party.card())
             print_note(
@@ -124,7 +124,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
         )
 
     async def fetch() -> Genesis:
-        async with open_genesis_exchange(world_files, party.topology, invitation.peers) as exchange:
+        async with open_genesis_exchange(world_files, party.topology, invitation) as exchange:
             return cast("Genesis", (await exchange.fetch_draft(invitation)).document)
 
     lock = SupervisorLock(world_files.folder)

@@ -23,13 +23,14 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP
 from agentworld_core.membership.addresses import check_address
 from agentworld_core.membership.drafts import strip_signatures
-from agentworld_core.membership.party_cards import Card
+from agentworld_core.membership.party_cards import Card, Invitation
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
 from agentworld_core.planning.topology import Topology
 from agentworld_supervisor.desired import DesiredState, merge_manifests
 from agentworld_supervisor.files import write_file
 from agentworld_supervisor.instance import claim_instance
+from agentworld_supervisor.joining import save_invitation
 from agentworld_supervisor.lockfile import SupervisorLock
 from agentworld_supervisor.manifests import parse_documents
 from agentworld_supervisor.world_dir import EDITABLE_MANIFESTS, WorldDir
@@ -62,13 +63,14 @@ class Party:
             )
         return card
 
-    def adopt_genesis(self, genesis: Genesis, peers: Sequence[str]) -> None:
+    def adopt_genesis(self, genesis: Genesis, invitation: Invitation) -> None:
         """Store the fully signed genesis in the party's directory, and delete the partly signed documents.
 
         The genesis hash is written to the manifests first, so an interruption cannot leave a genesis that they do not
         name.
         """
-        self.pin(genesis, peers)
+        self.pin(genesis, invitation.peers)
+        save_invitation(self.world_files, invitation)
         self.world_files.save_genesis(genesis)
         self.world_files.save_unsigned({}, before=self.world_files.unsigned())
 

@@ -1,8 +1,8 @@
 """Cards and invitations: the two tokens that parties exchange to set up a shared world.
 
 A card lists a party's public keys and validators. An invitation identifies a world and the addresses of its nodes.
-Neither is secret. Each is a single base32 word with a prefix and a checksum, so that it survives email: the parser
-ignores line breaks, quoting and surrounding text.
+Each is a base32 word with a prefix and a checksum, so that it survives email: the parser ignores line breaks, quoting
+and surrounding text. These words are public. An invitation that admits a new party has a second word, which is secret.
 """
 
 from __future__ import annotations
@@ -18,14 +18,15 @@ from agentworld_core.codec import Value, decode, decode_without_floats, encode, 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import digest
-from agentworld_core.ids import check_hash, check_id, peer_id_of
+from agentworld_core.ids import check_hash, check_id, check_peer_id, peer_id_of
 from agentworld_core.membership.addresses import ADDRESS_PATTERN
 from agentworld_core.membership.directory import governance_of
 from agentworld_core.membership.parties import party_of
+from agentworld_core.membership.passes import Grant
 from agentworld_core.messages import KeyEntry, Member
 from agentworld_core.signing import Signer, key_id_of, verify_bytes
 
-CARD, INVITATION = "awcard1", "aw1"
+CARD, INVITATION, GRANT = "awcard1", "aw1", "awsecret1"
 _DOMAIN = b"agentworld/v1/card\0"
 _CHECKSUM_BYTES = 4
 # Limits on the search in a long text. A card has about 600 letters per validator.
@@ -109,16 +110,23 @@ def read_card(text: str, *, field: str) -> Card:
 class Invitation:
     """An invitation to a shared world: its id, its genesis hash, and the addresses of some of its nodes.
 
-    While the world is still being founded, ``genesis_hash`` is the hash of the unsigned genesis.
+    While the world is still being founded, ``genesis_hash`` is the hash of the unsigned genesis. Without a
+    ``grant``, the invitation serves only parties that the world already admits. ``peer_ids`` come with the grant. They
+    are the members at these addresses, which the new party cannot know from the genesis if they have joined later.
     """
 
     world_id: str
     genesis_hash: str
     peers: Sequence[str]
+    grant: Grant | None = None
+    peer_ids: Sequence[str] = ()
 
     def text(self) -> str:
         """Encode the invitation as the token that a user sends to other parties."""
-        return _encode_token(INVITATION, [self.world_id, bytes.fromhex(self.genesis_hash), list(self.peers)])
+        public = _encode_token(INVITATION, [self.world_id, bytes.fromhex(self.genesis_hash), list(self.peers)])
+        if self.grant is None:
+            return public
+        return f"{public}_{_encode_token(GRANT, [self.grant.certificate, self.grant.seed, list(self.peer_ids)])}"
 
 
 def read_invitation(text: str, *, field: str) -> Invitation:
@@ -130,10 +138,18 @@ def read_invitation(text: str, *, field: str) -> Invitation:
         world_id, genesis_hash, peers = _decode_token(INVITATION, text)
         if not isinstance(peers, list) or not all(re.fullmatch(ADDRESS_PATTERN, peer) for peer in peers):
             raise InvalidField("it contains an invalid address")
+        grant, peer_ids = None, []
+        if GRANT in "".join(_split_pieces(text)):
+            certificate, seed, peer_ids = _decode_token(GRANT, text)
+            if not isinstance(certificate, bytes) or not isinstance(seed, bytes):
+                raise InvalidField("it contains an invalid secret")
+            grant = Grant(certificate, seed)
         return Invitation(
             world_id=check_id(world_id, field="world"),
             genesis_hash=check_hash(genesis_hash.hex(), field="hash"),
             peers=peers,
+            grant=grant,
+            peer_ids=tuple(map(check_peer_id, peer_ids)),
         )
     except _PARSE_ERRORS as error:
         remedy = "ask the sender for the complete line that `agentworld invite` prints"
@@ -146,13 +162,17 @@ def _encode_token(prefix: str, value: Value) -> str:
     return prefix + base64.b32encode(data + digest(data)[:_CHECKSUM_BYTES]).decode().rstrip("=").lower()
 
 
+def _split_pieces(text: str) -> list[str]:
+    # Mail programs wrap and quote lines, so we keep only letters and digits. The checksum shows where a token ends.
+    return re.findall("[a-z0-9]+", text.lower())
+
+
 def _decode_token(prefix: str, text: str) -> Any:
     """Find the token with this prefix in a text, such as a whole email, and return its decoded value.
 
     Raises InvalidField if there is none, if it is damaged, or if there are several different ones.
     """
-    # Mail programs wrap and quote lines, so we keep only letters and digits. The checksum shows where the token ends.
-    pieces = re.findall("[a-z0-9]+", text.lower())
+    pieces = _split_pieces(text)
     letters, piece_ends = "".join(pieces), list(itertools.accumulate(map(len, pieces)))
     matches = list(itertools.islice(re.finditer(f"{prefix}(?=([a-z2-7]*))", letters), _MAX_WORDS))
     if not matches:

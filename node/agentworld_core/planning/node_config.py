@@ -27,6 +27,7 @@ from agentworld_core.manifests.fields import (
     integer,
     prune_to_schema,
     read_spec,
+    string_map,
     text,
     unique_strings,
 )
@@ -180,6 +181,7 @@ class NodeSettings:
     - ``instance``: what tells these nodes from a copy of them.
     - ``place``: the pods that belong to the instance. It is read only at startup.
     - ``token_secrets``: on Kubernetes, ``NAMESPACE/PREFIX`` of the Secrets of generated tokens, for refusals to name.
+    - ``passes``: the passes of a party's validators that are not members yet, by peer id. They are not secret.
     - ``revision``: the control plane's name for these settings. A node reports it as ``settings_revision``, which tells
       the control plane whether the node's status describes the current bucket or a former one.
     """
@@ -203,6 +205,7 @@ class NodeSettings:
     restored: RestoreSpec | None = None
     instance: Instance = Instance()
     place: Place = Place()
+    passes: Annotated[Mapping[str, str], string_map(256)] = dataclasses.field(default_factory=dict)
     token_secrets: Annotated[str, text(512)] = ""
     revision: Annotated[str, text()] = ""
 

@@ -26,11 +26,13 @@ class Gate:
     def __init__(self, own_id: str, counters: Counters):
         self.admission = PeerAdmission()
         self.proofs: tuple[str, ...] = ()
-        """This node's proofs of the current internal key and of the previous one.
+        """This node's pass, or else its proofs of the current internal key and of the previous one.
 
         Nodes receive a replaced key at different times. With both proofs, a gateway that receives it early stays
-        connected to the validators that still have the old key.
+        connected to the validators that still have the old key. A validator with a pass has no room for them, and its
+        own party's nodes admit it by its id.
         """
+        self._key_proofs: tuple[str, ...] = ()
         self._own_id = own_id
         self._counters = counters
         self._logged_at = BoundedDict[str, float](max_size=_MAX_LOGGED_PEERS)
@@ -42,7 +44,8 @@ class Gate:
         self.admission = admission
         if admission.policy is not None:
             proof = admission.policy.key.node_proof(self._own_id)
-            self.proofs = tuple(dict.fromkeys((proof, *self.proofs)))[:2]
+            self._key_proofs = tuple(dict.fromkeys((proof, *self._key_proofs)))[:2]
+        self.proofs = (admission.own_pass,) if admission.own_pass else self._key_proofs
 
     def record_refusal(self, peer_id: str, host: str, *, now: float) -> None:
         """Count a connection that was refused or closed because its peer is not admitted, and log it within limits."""

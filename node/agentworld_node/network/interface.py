@@ -48,12 +48,16 @@ class PeerRefused(AgentWorldError):
         self.refusing_id = refusing_id
 
 
-def refused_by_peers_error(own_id: str, *, peer_id: str = "") -> PeerRefused:
+def refused_by_peers_error(own_id: str, *, peer_id: str = "", is_party: bool = False) -> PeerRefused:
     """Return the error of a node that its peers do not admit. ``peer_id`` is one of these peers."""
+    remedy = f"add peer id {own_id} to spec.network.allowedPeers of their World"
+    if is_party:
+        remedy = (
+            "if this party is not a member, send its card to a member, which signs and submits the file that"
+            " `agentworld governance prepare admit` writes"
+        )
     return PeerRefused(
-        "this node is refused by its peers, because their peer network is closed",
-        remedy=f"add peer id {own_id} to spec.network.allowedPeers of their World",
-        refusing_id=peer_id,
+        "this node is refused by its peers, because their peer network is closed", remedy=remedy, refusing_id=peer_id
     )
 
 

@@ -80,7 +80,7 @@ class TlsStream(Stream):
         self.topics: frozenset[str] = frozenset()
         self.neighbors: frozenset[str] = frozenset()
         self.proofs: tuple[str, ...] = ()
-        """The peer's proofs of an internal key. They are checked again whenever the admission rule changes."""
+        """The peer's pass or proofs of an internal key. They are checked again whenever the admission rule changes."""
         self.refusal: PeerRefused | None = None
         """The reason why an outbound stream was closed during its setup, if either side refused the other."""
         self.setup_done = asyncio.Event()
@@ -159,7 +159,8 @@ class TlsStream(Stream):
                 self._network.disconnect_unless_admitted(self.peer_id)
         elif message.kind is Kind.REFUSED:
             self._network.counts.add("dials_refused")
-            self.refusal = refused_by_peers_error(self._network.peer_id, peer_id=self.peer_id)
+            is_party = bool(self._network.claim.party)
+            self.refusal = refused_by_peers_error(self._network.peer_id, peer_id=self.peer_id, is_party=is_party)
             self.close()
         elif message.kind is Kind.NEIGHBORS:
             self.neighbors = parse_name_list(message.body)

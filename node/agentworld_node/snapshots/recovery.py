@@ -26,6 +26,7 @@ from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMis
 from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_node.sync.state_sync import StateSync
+from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 
@@ -74,8 +75,15 @@ async def recover_snapshot(
         def apply_policy() -> None:
             if access_file is not None:
                 access_file.reload()
-                listed_ids = [peer.peer_id for peer in listed]
-                network.restrict(build_admission(access_file.policy, ledger.chain, listed=listed_ids))
+                admission = build_admission(
+                    access_file.policy,
+                    ledger.chain,
+                    listed=[peer.peer_id for peer in listed],
+                    now_ms=unix_ms(),
+                    revoked=ledger.revocations.key_ids,
+                    own_pass=settings.content.passes.get(network.peer_id, ""),
+                )
+                network.restrict(admission)
 
         apply_policy()
         await network.start()

@@ -33,7 +33,7 @@ from agentworld_node.sync.block_sync import GET_BLOCKS, MAX_HEAD_BYTES, Synchron
 from agentworld_node.sync.genesis_check import GenesisCheck
 from agentworld_node.sync.peer_requests import REQUEST_TIMEOUT_SECONDS
 from agentworld_node.util.aio import sleep_aligned
-from agentworld_util.clock import monotonic_ms
+from agentworld_util.clock import monotonic_ms, world_ms
 
 log = logging.getLogger(__name__)
 
@@ -81,6 +81,8 @@ class PeerFinder:
     discoverable: bool = True
     access: Callable[[], AccessPolicy | None] = lambda: None
     """Returns the node's current access policy."""
+    proposed: Callable[[], Sequence[Directory]] = tuple
+    """Returns the membership directories that are collecting signatures."""
 
     def __post_init__(self) -> None:
         self._world_id = self.ledger.genesis.world_id
@@ -212,8 +214,16 @@ class PeerFinder:
 
     def restrict(self) -> None:
         """Give the network the admission rule for the current policy, membership directories and listed peers."""
-        listed_ids = [peer.peer_id for peer in self._listed]
-        self.network.restrict(build_admission(self.access(), self.ledger.chain, listed=listed_ids))
+        admission = build_admission(
+            self.access(),
+            self.ledger.chain,
+            listed=[peer.peer_id for peer in self._listed],
+            now_ms=world_ms(self.ledger.chain),
+            proposed=self.proposed(),
+            revoked=self.ledger.revocations.key_ids,
+            own_pass=self.settings.content.passes.get(self.network.peer_id, ""),
+        )
+        self.network.restrict(admission)
 
     def admit(self) -> None:
         """Update the network's admission lists: the known peers, and the peers whose connections are refused."""

@@ -163,6 +163,7 @@ def node_config_map(
     remote_peers: Sequence[Object] = (),
     instance: Instance | None = None,
     place: Place | None = None,
+    passes: Mapping[str, str] | None = None,
 ) -> Object:
     """Build the ConfigMap with the nodes' configuration files, the peers file, and the settings that apply at runtime.
 
@@ -186,6 +187,7 @@ def node_config_map(
         renewal=rekey or Renewal(),
         instance=instance or Instance(),
         place=place or Place(),
+        passes=passes or {},
     )
     data = {
         PEERS_FILE: peers_document(topology, peer_ids, peer_ports, remote_peers),

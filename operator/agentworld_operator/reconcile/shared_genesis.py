@@ -112,12 +112,10 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
     await applier.ensure(build_service_account(objects.metadata(scope.world.metadata, name, component="genesis")))
     live = await applier.create(desired)
     pod = scope.backend.with_credentials(read_pod_state(name, live, template=choose_template(scope.world)[1]))
-    progress = f"pod {name} is fetching the genesis from spec.join.peers"
-    if scope.world.spec.network.peers == "Members":
-        # A world with a closed peer network refuses the pod unless it lists the first validator's peer id.
-        target = f"{scope.world.name} -n {scope.world.metadata.namespace}"
-        command = f"kubectl agentworld sign {target} --filename {GENESIS_FILE}"
-        progress += f" (if these peers admit only members, submit the genesis file with `{command}`)"
+    progress = (
+        f"pod {name} is fetching the genesis from spec.join.peers (they refuse it unless this party is a member, or a"
+        " member has submitted the admission of its card)"
+    )
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
         await applier.delete(live)
     elif pod.reason:

@@ -11,6 +11,7 @@ import dataclasses
 from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
+from agentworld_control.party import issue_passes
 from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
@@ -140,7 +141,7 @@ async def _ensure_shared_objects(
         await applier.ensure(obj)
     instance = await record_instance(scope)
     old_config = applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}
-    old_files = old_config.get("data") or {}
+    old_files, old_settings = old_config.get("data") or {}, files.read_settings(old_config)
     config = files.node_config_map(
         topology,
         membership.peer_ids,
@@ -151,7 +152,8 @@ async def _ensure_shared_objects(
         rekey=scope.rekey,
         remote_peers=_peers_of_other_parties(scope, nodes),
         instance=instance,
-        place=build_place(scope, instance, previous=files.read_settings(old_config)),
+        place=build_place(scope, instance, previous=old_settings),
+        passes=_issue_passes(scope, nodes, previous=old_settings.passes),
     )
     # The pod of a deleted Validator runs until it has left the membership directory. It needs its configuration file if
     # its container restarts.
@@ -206,6 +208,16 @@ def _network_policies(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -
 def _peer_ports(scope: WorldScope) -> dict[str, int]:
     pods = scope.applier.children.get("Pod", {})
     return {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
+
+
+def _issue_passes(scope: WorldScope, nodes: NodeObservation, *, previous: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the passes of a party's validators that are not members. They are kept while no node responds."""
+    directory = nodes.membership.directory
+    if directory is None:
+        return previous
+    identities = scope.backend.peer_ids
+    peer_ids = [identities[node.name] for node in scope.topology.members if node.name in identities]
+    return issue_passes(scope.backend, scope.topology, directory=directory, peer_ids=peer_ids, now_ms=scope.now_ms)
 
 
 def _peers_of_other_parties(scope: WorldScope, nodes: NodeObservation) -> list[Object]:

@@ -38,6 +38,9 @@ class CollectingFounder:
         meeting = GenesisExchange(self, self.home, founders["ada"].declared.topology())
         self.task = asyncio.create_task(meeting.collect(founders.draft, on_waiting=lambda _draft: None))
 
+    def restrict(self, _admission) -> None:
+        pass
+
     def serve(self, protocol, handler) -> None:
         self.handlers[protocol] = handler
 

@@ -43,20 +43,20 @@ def chain_at(height: int) -> ChainLinks:
         (CLOSED, 8, ("v0", "v1", "v2", "listed", "auditor")),
         (CLOSED, 9, ("v1", "v2", "listed", "auditor")),
     ],
-    ids=["unprotected", "open", "a change is pending", "the change is active"],
+    ids=["no access file", "open", "a change is pending", "the change is active"],
 )
 def test_peers_that_are_admitted_by_id(policy: AccessPolicy | None, height: int, admitted: tuple[str, ...]) -> None:
-    admission = build_admission(policy, chain_at(height), listed=[peer_id("listed")])
+    admission = build_admission(policy, chain_at(height), listed=[peer_id("listed")], now_ms=0)
     assert tuple(name for name in NAMES if admission.admits(peer_id(name))) == admitted
     assert not admission.needs_relay
 
 
 def test_a_listed_address_without_an_id_admits_no_peer() -> None:
-    assert not build_admission(CLOSED, chain_at(9), listed=[""]).admits("")
+    assert not build_admission(CLOSED, chain_at(9), listed=[""], now_ms=0).admits("")
 
 
 def test_a_proof_must_be_for_this_key_and_this_peer() -> None:
-    admission, gateway = build_admission(CLOSED, chain_at(9), listed=[]), peer_id("gateway")
+    admission, gateway = build_admission(CLOSED, chain_at(9), listed=[], now_ms=0), peer_id("gateway")
     invalid = [
         "",
         "\ud800",

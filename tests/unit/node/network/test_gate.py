@@ -17,6 +17,14 @@ def test_a_node_proves_only_its_current_and_its_previous_key() -> None:
     assert gate.proofs == (policies[2].key.node_proof("own"), policies[1].key.node_proof("own"))
 
 
+def test_a_pass_takes_the_place_of_the_proofs_while_the_node_has_it() -> None:
+    gate, policy = Gate("own", Counters()), AccessPolicy(internal_key="a" * 64)
+    gate.update(PeerAdmission(policy=policy, own_pass="pass"))
+    assert gate.proofs == ("pass",)
+    gate.update(PeerAdmission(policy=policy))
+    assert gate.proofs == (policy.key.node_proof("own"),)
+
+
 def test_every_refusal_is_counted_but_few_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     counters = Counters()
     gate = Gate("own", counters)
