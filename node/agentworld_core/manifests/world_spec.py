@@ -787,11 +787,6 @@ class WorldSpec:
                 )
 
     @property
-    def is_protected(self) -> bool:
-        """Always true. TO DELETE with its last use."""
-        return True
-
-    @property
     def secrets(self) -> tuple[SecretEntry, ...]:
         """The Secret entries that nodes need for the alert sinks and the object store."""
         store = self.storage.object_store

@@ -366,7 +366,9 @@ async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
     config_map = _find_config_map(objects, names.genesis_config(world.name))
     if config_map is not None and may_be_unrecorded_copy(config_map):
         await applier.annotate(config_map, {INSTANCE: RESTORED})
-    for obj in adopted:
+    # The policy comes last. After a crash, a World that owns it without the tokens' Secrets would revoke these tokens.
+    policy = ("Secret", names.access_secret(world.name))
+    for obj in sorted(adopted, key=lambda obj: (obj["kind"], name_of(obj)) == policy):
         patch = owner_patch(obj, world.metadata, retain=retain)
         await applier.patch(obj, {"metadata": {**patch, "annotations": {WORLD_UID: world.metadata.uid}}})
     await applier.set_owners(retain=retain)

@@ -66,6 +66,7 @@ def situation(
     healthy = {"sync_state": IN_SYNC, "voting": True, "directory": Epoch(epoch=1), "progress": IDLE}
     said, validators = known.pop("said", {}), known.pop("validators", ())
     topology = plan_world(world(**{"validators": {"replicas": 4}, **spec}), validators, [])
+    healthy["access_revision"] = "current"
     healthy["settings_revision"] = settings_revision(topology.world.spec)
     peer_ids = {member.member_id: member.peer_id for member in CURRENT.members}
     answers = {
@@ -288,7 +289,8 @@ PLAYERS = {"tokens": [{"name": "players", "role": "Player"}]}
 @pytest.mark.parametrize(
     ("access", "peers", "hides", "remedy"),
     [
-        (None, "Anyone", ("rows",), "Set spec.gateway.access,"),
+        (None, "Members", ("state", "rows"), None),
+        ({"anonymous": "Submit"}, "Anyone", ("rows",), "spec.gateway.access.anonymous"),
         ({"anonymous": "Read"}, "Members", ("state",), "spec.gateway.access.anonymous"),
         ({"tokens": [{"name": "team", "role": "Submit"}]}, "Anyone", ("state",), "spec.network.peers"),
         (PLAYERS, "Members", ("state", "rows"), None),
@@ -302,6 +304,12 @@ def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy
     warnings = [item for item in conditions if item.type == "SecretsExposed"]
     assert [remedy in item.message for item in warnings] == ([True] if remedy else [])
     assert next(item.status for item in conditions if item.type == "Ready") == "True"
+
+
+def test_secrets_stay_a_warning_while_a_node_has_no_access_policy() -> None:
+    reported = {"modules": (ActiveModule(module_id="werewolf", hides=("rows",)),)}
+    said = {**dict.fromkeys(NAMES, reported), "aurora-2": {**reported, "access_revision": ""}}
+    assert "every client of aurora-2 can read" in conditions_of(situation(said=said))["SecretsExposed"].message
 
 
 def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost() -> None:

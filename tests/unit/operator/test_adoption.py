@@ -30,8 +30,9 @@ def kinds(harness: Harness) -> set[str]:
 
 
 def data(harness: Harness) -> dict[str, Any]:
-    """Return the data that cannot be recreated: the genesis and all Secrets."""
-    found = {name: harness.kube.read("Secret", name)["data"] for name in harness.kube.names("Secret")}
+    """Return the data that cannot be recreated: the genesis, and the Secrets with keys and tokens."""
+    secrets = [name for name in harness.kube.names("Secret") if name not in ("aurora-access", "aurora-internal")]
+    found = {name: harness.kube.read("Secret", name)["data"] for name in secrets}
     return {**found, "genesis": harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"]}
 
 
@@ -210,7 +211,7 @@ async def test_first_reconcile_protects_the_data_of_a_world_created_by_an_older_
     assert owners(harness, "ConfigMap", "aurora-config") == [uid]
     await delete(harness)
     assert harness.kube.names("ConfigMap") == ["aurora-genesis", "aurora-membership"]
-    assert len(harness.kube.names("Secret")) == 13
+    assert len(harness.kube.names("Secret")) == 14
     marked = [obj["metadata"]["labels"] for (kind, _, _), obj in harness.kube.objects.items() if kind in KEPT]
     assert not any("app.kubernetes.io/instance" in labels for labels in marked), "tools that track by it would prune"
 

@@ -160,7 +160,7 @@ async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported() -> No
     harness.apply("World", "aurora", gateway={"tls": {}})
     await harness.settle()
     assert (entry(harness, KEY[1], "mine"), condition(harness, "CertificateValid")[1]) == ("yes", "CertificateUnusable")
-    assert harness.nodes.nodes["aurora-gateway-0"].access is None
+    assert not harness.nodes.nodes["aurora-gateway-0"].access.tls.chain, "it must not fall back to plain HTTP"
 
 
 @pytest.mark.parametrize("days", [400, 3640, 5000])
@@ -212,7 +212,7 @@ async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section:
     harness.apply("World", "aurora", **{section: {"service": {"loadBalancerEndsTls": True}}})
     await harness.settle()
     assert harness.world["endpoints"]["gateway"].startswith("http://")
-    assert not {"aurora-access", KEY[1]} & set(harness.kube.names("Secret"))
+    assert (policy_of(harness).tls, KEY[1] in harness.kube.names("Secret")) == (None, False)
 
 
 async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address() -> None:
@@ -233,4 +233,4 @@ async def test_paused_world_can_opt_out_before_any_pod_changes() -> None:
     assert condition(harness, "Degraded")[0] == "False"
     harness.apply("World", "aurora", paused=False, gateway={"service": {"loadBalancerEndsTls": True}})
     await harness.settle()
-    assert (harness.nodes.restarts, "aurora-access" in harness.kube.names("Secret")) == (restarts, False)
+    assert (harness.nodes.restarts, KEY[1] in harness.kube.names("Secret")) == (restarts, False)

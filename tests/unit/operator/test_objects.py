@@ -390,10 +390,10 @@ def test_disruption_budget_does_not_let_a_ready_non_member_stand_in_for_a_member
 def test_network_policies_admit_peers_operator_and_clients_and_can_be_disabled() -> None:
     validators, gateway = services.network_policies(topology(), "operators")
     ports = [rule["ports"] for rule in validators["spec"]["ingress"]]
-    assert [[port["port"] for port in row] for row in ports] == [[4001, 8080], [8080]]
+    assert [[port["port"] for port in row] for row in ports] == [[4001, 8080], [8080], [8081]]
     operator = validators["spec"]["ingress"][1]["from"][0]
     assert operator["namespaceSelector"] == {"matchLabels": {"kubernetes.io/metadata.name": "operators"}}
-    assert {"ports": [{"port": 8080, "protocol": "TCP"}]} in gateway["spec"]["ingress"]
+    assert {"podSelector": {}} in gateway["spec"]["ingress"][1]["from"]
     assert services.network_policies(topology(network={"networkPolicy": False}), "operators") == []
 
 
@@ -422,8 +422,8 @@ def test_only_observers_expose_their_peer_port_outside_the_world(kind: str) -> N
         ]
         for policy in services.network_policies(plan, "operators")
     }
-    observers = [8080] if kind == "ClusterIP" else [4001, 8080]
-    assert to_anybody == {"aurora-validators": [], "aurora-gateway": [8080], "aurora-observer": observers}
+    gateway, observers = ([], []) if kind == "ClusterIP" else ([8080], [4001, 8080])
+    assert to_anybody == {"aurora-validators": [], "aurora-gateway": gateway, "aurora-observer": observers}
 
 
 @pytest.mark.parametrize(
@@ -452,12 +452,12 @@ def test_peers_service_publishes_pods_before_they_are_ready() -> None:
     assert (pod["spec"]["hostname"], pod["spec"]["subdomain"]) == ("aurora-0", "aurora-peers")
 
 
-def test_gateway_generates_its_own_identity_and_mounts_no_secret() -> None:
+def test_gateway_generates_its_own_identity_and_mounts_only_the_access_secret() -> None:
     deployment = follower_deployment(topology(gateway={"replicas": 3}), "gateway", IMAGE)
     spec = deployment["spec"]["template"]["spec"]
     assert deployment["spec"]["replicas"] == 3
     assert spec["initContainers"][0]["args"] == ["keys", "generate", "--force", "/data/identity.pem"]
-    assert all("secret" not in volume for volume in spec["volumes"])
+    assert [volume["secret"]["secretName"] for volume in spec["volumes"] if "secret" in volume] == ["aurora-access"]
     assert deployment["spec"]["selector"]["matchLabels"] == selector("aurora", "gateway")
     drain = {entry["name"]: entry["value"] for entry in spec["containers"][0]["env"]}["AGENTWORLD_DRAIN_SECONDS"]
     assert 0 < int(drain) < spec["terminationGracePeriodSeconds"], "clients are sent to it for a moment more"

@@ -114,17 +114,17 @@ async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
     harness.apply("World", "aurora", network={"port": 5001}, updateStrategy={"type": "OnDelete"})
     await harness.settle()
     assert peer_ports(harness) == {f"aurora-{n}": [4001, 5001] for n in range(4)}
-    assert open_ports(harness) == {4001, 5001, 8080}
+    assert open_ports(harness) == {4001, 5001, 8080, 8081}
     harness.kube.remove("Pod", "aurora-2")
     await harness.settle()
     assert peer_ports(harness) == {f"aurora-{n}": [5001] if n == 2 else [4001, 5001] for n in range(4)}
-    assert open_ports(harness) == {4001, 5001, 8080}
+    assert open_ports(harness) == {4001, 5001, 8080, 8081}
     for name in harness.kube.names("Pod"):
         if name != "aurora-2":
             harness.kube.remove("Pod", name)
             await harness.settle()
     assert peer_ports(harness) == {f"aurora-{n}": [5001] for n in range(4)}
-    assert open_ports(harness) == {5001, 8080}
+    assert open_ports(harness) == {5001, 8080, 8081}
 
 
 async def test_pod_deleted_while_the_world_is_paused_is_reported_as_paused() -> None:
