@@ -14,7 +14,7 @@ from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_core.access import ACCESS_FILE, AccessPolicy, InternalKey
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.manifests.access_spec import DEFAULT_ACCESS, TokenSpec
+from agentworld_core.manifests.access_spec import is_default_grant
 from agentworld_supervisor.ports import LOOPBACK
 from agentworld_util.clock import unix_ms
 
@@ -73,7 +73,7 @@ def is_default_token(folder: Path, token: str) -> bool:
     """Return whether a world accepts ``token`` with the name and the role of the default token."""
     policy = read_policy(folder)
     grant = policy.clients.find_grant(token, now_ms=unix_ms()) if policy and policy.clients else None
-    return grant is not None and TokenSpec(name=grant.name, role=grant.role) in DEFAULT_ACCESS.tokens
+    return grant is not None and is_default_grant(grant.name, grant.role)
 
 
 def read_default_token(folder: Path) -> str:

@@ -269,3 +269,8 @@ class AccessSpec:
 
 DEFAULT_ACCESS = AccessSpec(tokens=(TokenSpec(name="default", role="Submit"),))
 """The clients of a World without ``spec.gateway.access``."""
+
+
+def is_default_grant(name: str, role: str) -> bool:
+    """Return whether a token has both the name and the role of the default token."""
+    return any((token.name, token.role) == (name, role) for token in DEFAULT_ACCESS.tokens)

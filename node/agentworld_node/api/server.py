@@ -31,7 +31,7 @@ from agentworld_core.errors import (
     TooLarge,
 )
 from agentworld_core.ids import check_hash
-from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
+from agentworld_core.manifests.access_spec import is_default_grant
 from agentworld_core.messages import (
     ActionEnvelope,
     BlockBundle,
@@ -587,8 +587,7 @@ def _may_control_time(request: web.Request) -> bool:
     client = connection_of(request).client
     if client is None or client.is_guest:
         return False
-    is_default = any((client.token_name, client.role.value) == (item.name, item.role) for item in DEFAULT_ACCESS.tokens)
-    return is_default or client.role is Role.INTERNAL
+    return client.role is Role.INTERNAL or is_default_grant(client.token_name, client.role.value)
 
 
 async def peers(request: web.Request) -> web.Response:
