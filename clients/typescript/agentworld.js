@@ -778,21 +778,15 @@ function inWords({ field, message, remedy }) {
   return `${field ? `${field}: ` : ""}${message}${remedy ? `; ${remedy}` : ""}`;
 }
 
-// The bearer token and the trusted certificates of a request: from options, from a link, or from the environment.
+// The bearer token of a request, from an option or from a link.
 
 
-const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
-const NULL_BODY_STATUSES = [204, 205, 304];
-const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
 const PASTED_PREFIX = /^(authorization:\s*)?bearer\s+/i;
-const LOCALHOST = ["localhost", "127.0.0.1", "[::1]"];
 const MAX_TOKEN_LENGTH = 8000;
 // A path may follow the token, because callers append one to the address of their gateway. Chat programs add escapes.
 const TOKEN_LINK = /^(?<base>[^#]*?)\/?(?:#|%23)token(?:=|%3[Dd])(?<token>.*?)(?<path>\/v1\/.*|\/)?$/s;
 const GATEWAY_SEPARATOR = /\s*,\s*(?=https?:\/\/)/i;
 const PUNCTUATED_JWT = /^(eyJ[\w-]+\.[\w-]+\.[\w-]+)[.,;:!?)]+$/;
-const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
-const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
 
 const unquote = (text) => text.trim().replace(/^(["'])(.*)\1$/s, "$2").trim();
 
@@ -830,6 +824,49 @@ function readClaims(token) {
   }
 }
 
+/** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
+function builtinModule(name, setting) {
+  if (typeof globalThis.process?.getBuiltinModule === "function") return process.getBuiltinModule(name);
+  throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
+}
+
+const invalidSetting = (setting, problem) =>
+  new GatewayError(`${setting}: ${problem}`, { code: "invalid_field", retryable: false });
+
+/**
+ * Return a token, or the result of a function for it, without the whitespace, quotes and "Bearer " that pasting adds.
+ *
+ * Returns "" if there is no token. Throws AccessDenied if the token is unusable.
+ */
+async function resolveToken(token) {
+  if (token?.confirm) await token.confirm(); // the page checks that the gateway still serves the token's world
+  let value;
+  try {
+    value = (typeof token === "function" ? await token() : token) ?? "";
+  } catch (cause) {
+    const error = { code: "unauthenticated", reason: "token_unavailable" };
+    throw Object.assign(new AccessDenied(`the token is not available: ${cause?.message ?? cause}`, error), { cause });
+  }
+  const text = typeof value === "string" ? unquote(unquote(value).replace(PASTED_PREFIX, "")) : null;
+  if (text !== null && text.length <= MAX_TOKEN_LENGTH && /^[!-~]*$/.test(text)) return text;
+  const format = `a string of up to ${MAX_TOKEN_LENGTH} visible ASCII characters without spaces`;
+  const message = `the token must be ${format}; copy it again`;
+  throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
+}
+
+// What only Node.js can do: take a token from the environment or the user's own local world, and choose whom to trust.
+//
+// In a browser, these functions find nothing. The gateway's page therefore has stubs that return null in their place.
+
+
+const SOCKET_IDLE_TIMEOUT_MS = 300_000; // the same as for `fetch` in Node.js
+const NULL_BODY_STATUSES = [204, 205, 304];
+const PEM_HEADER = "-----BEGIN CERTIFICATE-----";
+const LOCALHOST = ["localhost", "127.0.0.1", "[::1]"];
+const LINK_AUDIENCES = /\/invite\/[\w-]+-for-(?<digests>(?:[0-9a-f]{8})+)(?![\w-])/;
+const LOCAL_ROUTE = /^https?:\/\/(?:127\.0\.0\.1|localhost):(?<port>\d+)\/(?:v1\/|openapi\.json$|$)/;
+const PINNED_LINK = /\/invite\/[\w-]+\.(?<fingerprint>[\w-]{43})(\/|$)/;
+
 /** Return the host, port and path of the gateway in a URL, which may end with a route. */
 function locateGateway(url) {
   const { protocol, hostname, port, pathname } = new URL(url);
@@ -862,11 +899,12 @@ function ownsToken(url, isGateway) {
 /**
  * Return a function that returns the environment's token for `url`, or "". It reads a token file at every call.
  *
- * `isGateway` says that the program has passed the address as a gateway, and not as any URL.
+ * Returns null if the environment has no token for that address. `isGateway` says that the program has passed the
+ * address as a gateway, and not as any URL.
  */
 function environmentToken(url, isGateway) {
   const { AGENTWORLD_TOKEN: token, AGENTWORLD_TOKEN_FILE: file } = globalThis.process?.env ?? {};
-  if (!(token || file) || !ownsToken(url, isGateway)) return markFixed(() => "");
+  if (!(token?.trim() || file) || !ownsToken(url, isGateway)) return null;
   const usesFile = Boolean(file) && !token?.trim();
   const read = () => (usesFile ? readFile(file, "AGENTWORLD_TOKEN_FILE") : (token ?? ""));
   const { pathname } = new URL(url);
@@ -878,6 +916,27 @@ function environmentToken(url, isGateway) {
     getToken = async () => selectForAudiences(await resolveToken(read()), digests);
   }
   return usesFile ? getToken : markFixed(getToken);
+}
+
+/**
+ * Return the default "token" or the generated "ca" of this user's world that listens at `url` now, or "".
+ *
+ * agentworld_client/access/own_worlds.py describes the records that the nodes write.
+ */
+function readOwnWorld(url, name) {
+  const { port } = url.match(LOCAL_ROUTE)?.groups ?? {};
+  const fs = port && globalThis.process?.getBuiltinModule?.("node:fs");
+  if (!fs || !process.geteuid) return ""; // Windows runs agents, but no worlds
+  try {
+    const dataHome = process.env.XDG_DATA_HOME || `${process.getBuiltinModule("node:os").homedir()}/.local/share`;
+    const pipe = `${dataHome}/agentworld/.ports/${port}`;
+    const status = fs.statSync(pipe, { throwIfNoEntry: false });
+    if (!status?.isFIFO() || status.uid !== process.geteuid()) return "";
+    fs.closeSync(fs.openSync(pipe, fs.constants.O_WRONLY | fs.constants.O_NONBLOCK)); // throws if the node is gone
+    return fs.readFileSync(JSON.parse(fs.readFileSync(`${pipe}.json`, "utf8"))[name], "utf8").trim();
+  } catch {
+    return ""; // if a world is there and needs a token, its refusal names the file
+  }
 }
 
 /** Return the token if the SHA-256 of one of its audiences starts with one of the `digests`, and otherwise "". */
@@ -899,35 +958,6 @@ function readFile(path, variable) {
   }
 }
 
-/** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
-function builtinModule(name, setting) {
-  if (typeof globalThis.process?.getBuiltinModule === "function") return process.getBuiltinModule(name);
-  throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
-}
-
-const invalidSetting = (setting, problem) =>
-  new GatewayError(`${setting}: ${problem}`, { code: "invalid_field", retryable: false });
-
-/**
- * Return a token, or the result of a function for it, without the whitespace, quotes and "Bearer " that pasting adds.
- *
- * Returns "" if there is no token. Throws AccessDenied if the token is unusable.
- */
-async function resolveToken(token) {
-  let value;
-  try {
-    value = (typeof token === "function" ? await token() : token) ?? "";
-  } catch (cause) {
-    const error = { code: "unauthenticated", reason: "token_unavailable" };
-    throw Object.assign(new AccessDenied(`the token is not available: ${cause?.message ?? cause}`, error), { cause });
-  }
-  const text = typeof value === "string" ? unquote(unquote(value).replace(PASTED_PREFIX, "")) : null;
-  if (text !== null && text.length <= MAX_TOKEN_LENGTH && /^[!-~]*$/.test(text)) return text;
-  const format = `a string of up to ${MAX_TOKEN_LENGTH} visible ASCII characters without spaces`;
-  const message = `the token must be ${format}; copy it again`;
-  throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
-}
-
 /**
  * Return the TLS options for a URL, or null if `fetch` and the system's CAs are to be used. Throws GatewayError.
  *
@@ -938,7 +968,7 @@ function resolveTrust(url, ca, signal) {
   const { fingerprint } = new URL(url).pathname.match(PINNED_LINK)?.groups ?? {};
   if (fingerprint && typeof globalThis.process?.getBuiltinModule === "function")
     return { defaultPort: 443, createConnection: (target, done) => connectPinned(target, fingerprint, signal, done) };
-  const pem = resolveCa(ca);
+  const pem = resolveCa(url, ca);
   // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
   return pem ? { ca: pem, rejectUnauthorized: true, allowPartialTrustChain: true } : null;
 }
@@ -964,9 +994,10 @@ function connectPinned({ host, port }, fingerprint, signal, done) {
 }
 
 /** Return the PEM text of the option `ca` or its default, or "" for the system's CAs. Throws GatewayError. */
-function resolveCa(ca) {
+function resolveCa(url, ca) {
   const file = globalThis.process?.env?.AGENTWORLD_CA_FILE;
-  if (ca === "" || (!ca && !file)) return "";
+  if (ca === "") return "";
+  if (!ca && !file) return readOwnWorld(url, "ca");
   const setting = ca ? "ca" : "AGENTWORLD_CA_FILE";
   builtinModule("node:https", setting); // fails here, because an error of the request would hide the cause
   const content = ca || readFile(file, setting);
@@ -1017,7 +1048,8 @@ const RENEWABLE_REASONS = ["invalid_token", "missing_token", "token_unavailable"
 const MAX_KNOWN_GATEWAYS = 256;
 
 const knownGateways = new Set(); // the base URLs at which a gateway has accepted a request, the latest last
-const baseOf = (url) => url.split("/v1/")[0];
+// Requests for localhost go to 127.0.0.1 while the user's own world listens there.
+const baseOf = (url) => url.split("/v1/")[0].replace("//localhost:", "//127.0.0.1:");
 const isKnownGateway = (url) => knownGateways.has(baseOf(url));
 
 function rememberGateway(url) {
@@ -1232,7 +1264,8 @@ function resolveUrl(address) {
 }
 
 /**
- * Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's.
+ * Return the absolute `url` of a link, and the `token` for it: the option, the link's, the environment's, or that of
+ * the user's own world. `nextToken` tells whether there is another token after a denial.
  *
  * The URL is at `gateway`, which is the current one of the link's `gateways`.
  */
@@ -1244,7 +1277,14 @@ function resolveTarget(link, token, isGateway = true) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url, isGateway), gateways, gateway: gateways.current };
+  const given = token ?? linkToken ?? environmentToken(url, isGateway);
+  const target = { url, token: given, nextToken: given, gateways, gateway: gateways.current };
+  if (given !== null) return target;
+  const nextToken = () => readOwnWorld(url, "token");
+  const own = nextToken();
+  if (!own) return { ...target, nextToken: markFixed(nextToken) };
+  // localhost may resolve to ::1, where another user can listen on the same port.
+  return { ...target, url: url.replace("http://localhost:", "http://127.0.0.1:"), token: own, nextToken };
 }
 
 /** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
@@ -1275,13 +1315,13 @@ async function request(link, accept, { token: tokenOption, ca, patience, onRetry
   const headers = { Accept: accept, ...options.headers };
   for (let wasDenied = false, retries; ; ) {
     const target = resolveTarget(link, tokenOption, isGateway);
-    const { url, token, gateways, gateway } = target;
+    const { url, token, nextToken, gateways, gateway } = target;
     retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
-    let sentToken, isStalled;
+    let sentToken, isStalled, trust;
     const onResponse = (response) => (isStalled = response.headers.has("Agentworld-Stalled"));
     onAttempt?.(target);
     const attempt = async (deadline, onBytes) => {
-      const trust = resolveTrust(url, ca, deadline);
+      trust = resolveTrust(url, ca, deadline);
       sentToken = await resolveToken(token);
       return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes, onResponse });
     };
@@ -1295,9 +1335,12 @@ async function request(link, accept, { token: tokenOption, ca, patience, onRetry
     if (isAnsweredRead && (await reportStall(target, isStalled, probeOptions))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
+    // A local world may have started since its CA was looked up.
+    if (trust === null && ca !== "" && url.startsWith("https:") && readOwnWorld(url, "ca")) continue;
+    if (cause && cause !== "busy") token?.onOutage?.();
     if (cause) gateways.failOver(gateway);
     if (error instanceof AccessDenied) {
-      if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
+      if (wasDenied || !(await awaitNewToken(nextToken, sentToken, { denial: error, url, signal }))) throw error;
       wasDenied = true;
       continue;
     }
@@ -1415,7 +1458,7 @@ function parseDenial(httpStatus, error, url) {
   const remedy = lacksOption
     ? "pass the option token, or set AGENTWORLD_TOKEN and AGENTWORLD_GATEWAY"
     : error.remedy;
-  return new AccessDenied(inWords({ ...error, remedy }), error);
+  return Object.assign(new AccessDenied(inWords({ ...error, remedy }), error), { cause: error });
 }
 
 /** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */
@@ -2571,13 +2614,13 @@ const ACCESS_CODES = ["unauthenticated", "unauthorized"];
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
 /**
- * The credentials for a gateway with TLS or access control.
+ * The credentials for a gateway.
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
- * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE, or else those of the user's own local world. An
+ * empty string turns a default off. A gateway address may also be a link that ends with #token=TOKEN. Its token takes
+ * precedence over the defaults. If AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 

@@ -92,6 +92,7 @@ async def _run(
     from agentworld_client.keys import load
     from agentworld_core.world.modules.sandbox import THREAD_STACK_BYTES
     from agentworld_node.access_file import AccessFile
+    from agentworld_node.api.port_record import PortRecord
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
@@ -129,17 +130,20 @@ async def _run(
         loop.add_signal_handler(signal.SIGUSR1, node.stop_after_takeover)  # only a supervisor sends it
         server = http_server(node)
         startup_server.stop_before(server)
-        await node.run(
-            server,
-            ready=lambda: logging.getLogger("agentworld").info(
+        port_record = PortRecord(node, server)
+
+        def announce() -> None:
+            port_record.write()
+            logging.getLogger("agentworld").info(
                 "node %s of world %s started at height %d, HTTP port %d, peer ID %s",
                 settings.node_id,
                 settings.world_id,
                 node.ledger.height,
                 node.http_port,
                 node.network.peer_id,
-            ),
-        )
+            )
+
+        await node.run(server, ready=announce)
 
 
 def _read_config_with_roles(path: Path, roles: str | None) -> NodeConfig:

@@ -342,9 +342,10 @@ async def connect(
     that file instead. An agent that still has the key of the previous seed moves to the current one, which takes a
     block.
 
-    ``token`` or ``token_file`` gives the bearer token for a world with access control, and ``ca_file`` the CA of its
-    certificate. They default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE. If AGENTWORLD_GATEWAY
-    is set, no other gateway gets that token. A player's link with ``#token=`` is both the address and the token.
+    ``token`` or ``token_file`` gives the bearer token, and ``ca_file`` the CA of the gateway's certificate. They
+    default to AGENTWORLD_TOKEN, AGENTWORLD_TOKEN_FILE and AGENTWORLD_CA_FILE, or else to those of the user's own local
+    world. If AGENTWORLD_GATEWAY is set, no other gateway gets the token of the environment. A player's link with
+    ``#token=`` is both the address and the token.
 
     If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
     restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.

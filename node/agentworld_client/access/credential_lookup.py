@@ -2,7 +2,8 @@
 
 The token and the CA are chosen separately. Each comes from the first of these that has one: the client's arguments, a
 link with a token, ``register_credentials``, the environment, and the user's own local world at that address. A client
-that is given ``credentials`` uses nothing else. The token of the environment goes only to the addresses that ``token_scope`` allows.
+that is given ``credentials`` uses nothing else. The token of the environment goes only to the addresses that
+``token_scope`` allows.
 
 Token and CA files are read again while the client runs, because Kubernetes updates a mounted Secret in place.
 """
@@ -16,14 +17,17 @@ import json
 import logging
 import os
 import re
+import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agentworld_client.access.credentials import Credentials, find_credentials, find_replacement
+import aiohttp
+
+from agentworld_client.access.credentials import Credentials, Endpoint, find_credentials, find_replacement
 from agentworld_client.access.links import named_audiences, names_audience, split_link
-from agentworld_client.access.own_worlds import OwnFiles, find_own_files
+from agentworld_client.access.own_worlds import CA_FILE, find_own_world
 from agentworld_client.access.token_scope import environment_gateway, is_gateway, token_gateway
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
@@ -134,17 +138,9 @@ def _watch(path: Path | str, parse: Callable[[bytes, str], str], field: str) -> 
     return CredentialFile(Path(os.path.expanduser(path)), parse, field=field, now=time.monotonic())
 
 
-def _own_files(url: str) -> OwnFiles:
-    return _find_own_files(url, int(time.monotonic() / RELOAD_SECONDS))
-
-
-@functools.lru_cache(maxsize=64)
-def _find_own_files(url: str, _interval: int) -> OwnFiles:
-    return find_own_files(url)
-
-
-def _own_file(path: Path | None, parse: Callable[[bytes, str], str]) -> CredentialFile | None:
-    return None if path is None else _watch(path, parse, "the local world")
+@functools.lru_cache(maxsize=16)
+def _create_own_context(bundle: str) -> ssl.SSLContext:
+    return create_tls_context(parse_ca_bundle(bundle.encode(), f"the world's {CA_FILE}"))
 
 
 def _environment_token() -> str | CredentialFile:
@@ -222,26 +218,38 @@ class CredentialLookup:
                 remedy="remove one of them",
             )
 
-    def resolve(self, url: str) -> tuple[str, Iterator[Credentials]]:
-        """Return the address to which a request for ``url`` is sent, and the ``candidates`` to present there."""
-        endpoint = find_replacement(url) if self._credentials is None and self._token is None else None
-        return (url, self.candidates(url)) if endpoint is None else (endpoint.url, iter([endpoint.credentials]))
-
-    def candidates(self, url: str) -> Iterator[Credentials]:
-        """Yield the credentials for a request to ``url``, and then those to try if the gateway rejects the token.
+    def resolve(self, url: str) -> Iterator[Endpoint]:
+        """Yield the address and the credentials for a request to ``url``, and then those to try after a 401.
 
         Raises InvalidField if the environment names an unusable token or CA.
         """
         if self._credentials is not None:
-            yield self._credentials
-            return
-        registered, now = find_credentials(url), time.monotonic()
-        tls, ca_file = registered.tls, self._ca_file
+            yield Endpoint(url, self._credentials)
+        elif self._token is None and (endpoint := find_replacement(url)) is not None:
+            yield endpoint
+        elif (source := self._token_source(url)) is None:
+            yield (first := self._own_endpoint(url))
+            # The world may have started, or replaced its token, since the request was prepared.
+            if (second := self._own_endpoint(url)) != first:
+                yield second
+        else:
+            yield from (Endpoint(url, credentials) for credentials in self._candidates(url, source))
+
+    def _own_endpoint(self, url: str) -> Endpoint:
+        own = find_own_world(url)
+        address, token = (own.url, own.token) if own else (url, "")
+        return Endpoint(address, Credentials(token=token, tls=self._tls(url)))
+
+    def _tls(self, url: str) -> ssl.SSLContext | aiohttp.Fingerprint | None:
+        tls, ca_file = find_credentials(url).tls, self._ca_file
         if ca_file is None and tls is None and url.lower().startswith("https:"):
-            ca_file = self._environment_ca_file or _own_file(_own_files(url).ca, parse_ca_bundle)
-        if ca_file is not None:
-            tls = create_tls_context(ca_file.content(now))
-        source = self._token_source(url)
+            ca_file = self._environment_ca_file
+            if ca_file is None and (own := find_own_world(url)) and own.ca:
+                return _create_own_context(own.ca)
+        return tls if ca_file is None else create_tls_context(ca_file.content(time.monotonic()))
+
+    def _candidates(self, url: str, source: str | CredentialFile) -> Iterator[Credentials]:
+        tls = self._tls(url)
         must_name_audience = self._token is None and is_share_link(url)
         for token in (source,) if isinstance(source, str) else _tokens_in(source):
             if token and must_name_audience and not names_audience(url, _unverified_claim(token, "aud")):
@@ -254,19 +262,23 @@ class CredentialLookup:
 
     def has_token_file(self, url: str) -> bool:
         """Return whether the token for ``url`` comes from a file, in which another program can replace it."""
-        return isinstance(self._token_source(url), CredentialFile)
+        source = self._token_source(url)
+        return bool(self._own_endpoint(url).credentials.token) if source is None else not isinstance(source, str)
 
     def is_renewal_due(self, url: str) -> bool:
         """Return whether the token for ``url`` comes from a file and has expired, so that the next one may be late."""
         source = self._token_source(url)
-        expires_at = None if isinstance(source, str) else _unverified_claim(source.content(time.monotonic()), "exp")
+        if not isinstance(source, CredentialFile):
+            return False
+        expires_at = _unverified_claim(source.content(time.monotonic()), "exp")
         return isinstance(expires_at, int | float) and expires_at <= time.time()
 
     def withholds_token(self, url: str) -> bool:
         """Return whether the environment has a token, which ``url`` does not get because it is another gateway's."""
         return self._credentials is None and self._token is None and url in self._foreign_urls and has_token_variable()
 
-    def _token_source(self, url: str) -> str | CredentialFile:
+    def _token_source(self, url: str) -> str | CredentialFile | None:
+        """Return the token that was given for ``url``, or None if that of the user's own world may be used."""
         if self._credentials is not None:
             return self._credentials.token
         if self._token is not None:
@@ -278,8 +290,7 @@ class CredentialLookup:
         is_foreign = url in self._foreign_urls
         if is_share_link(url) and not is_foreign:
             return self._environment_token if named_audiences(url) else ""
-        given = find_credentials(url).token or ("" if is_foreign else self._environment_token)
-        return given or _own_file(_own_files(url).token, _parse_token_file) or ""
+        return find_credentials(url).token or ("" if is_foreign else self._environment_token) or None
 
     @functools.cached_property
     def _environment_token(self) -> str | CredentialFile:

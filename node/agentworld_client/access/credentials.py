@@ -56,7 +56,7 @@ _endpoint_finders: list[Callable[[str], Endpoint | None]] = []
 def set_endpoint_finder(finder: Callable[[str], Endpoint | None] | None) -> None:
     """Let ``finder`` replace the URL and credentials of each request of the clients that are given no credentials.
 
-    The CLI uses this to reach a protected local world at its internal port, while commands keep the client address.
+    The CLI uses this to reach a local world at its internal port, while commands keep the client address.
     """
     _endpoint_finders[:] = [] if finder is None else [finder]
 

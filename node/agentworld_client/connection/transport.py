@@ -324,8 +324,8 @@ class HttpTransport:
 
     def resolve(self, url: str) -> tuple[str, Credentials]:
         """Return the address to which a request for ``url`` would be sent now, and its first credentials."""
-        address, candidates = self._credentials.resolve(url)
-        return address, next(candidates)
+        endpoint = next(self._credentials.resolve(url))
+        return endpoint.url, endpoint.credentials
 
     async def open_socket(
         self, address: str, credentials: Credentials, *, path: str
@@ -354,23 +354,31 @@ class HttpTransport:
         aiohttp drops the token if a redirect leads to another origin.
         """
         session = self._require_session()
-        address, candidates = self._credentials.resolve(url)
-        credentials = next(candidates)
+        candidates = self._credentials.resolve(url)
+        endpoint = next(candidates)
         while True:
-            response = await session.request(
-                method,
-                address + path,
-                data=data,
-                headers=_with_token(headers, credentials),
-                timeout=timeout,
-                ssl=_ssl_option(address, credentials.tls or choose_tls_context(session, address)),
-                allow_redirects=self._follow_redirects,
-            )
+            address, credentials = endpoint.url, endpoint.credentials
+            try:
+                response = await session.request(
+                    method,
+                    address + path,
+                    data=data,
+                    headers=_with_token(headers, credentials),
+                    timeout=timeout,
+                    ssl=_ssl_option(address, credentials.tls or choose_tls_context(session, address)),
+                    allow_redirects=self._follow_redirects,
+                )
+            except aiohttp.ClientConnectorCertificateError:
+                # A local world may have started since its CA was looked up.
+                endpoint = next(self._credentials.resolve(url))
+                if credentials.tls is not None or endpoint.credentials.tls is None:
+                    raise
+                continue
             if response.status != Unauthenticated.http_status or (other := next(candidates, None)) is None:
                 self.note_stall(url, is_stalled=STALLED_HEADER in response.headers)
                 return response
             response.release()
-            credentials = other
+            endpoint = other
 
     def _note_refusal(self, error: AgentWorldError) -> AgentWorldError:
         if error.reason in (INVALID_TOKEN, AGENT_BANNED):

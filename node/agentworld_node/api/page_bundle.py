@@ -20,6 +20,8 @@ from collections.abc import Mapping
 from agentworld_core.dataclass import dataclass
 from agentworld_node.api.page_names import shorten_names
 
+_NODEJS_MODULE = "environment.js"
+"""The functions of this module find nothing in a browser, so they are replaced by ones that return null."""
 _STYLE_TAG = re.compile(r'<link rel="stylesheet" href="page/([\w.]+)">\n')
 _SCRIPT_TAG = re.compile(r'<script type="module" src="page/([\w.]+)"></script>\n')
 _COMMENT_OR_INDENT = re.compile(r"^ *(?://.*\n|/\*(?s:.*?)\*/\n?)?", re.MULTILINE)
@@ -79,6 +81,8 @@ class _Linker:
             return
         self._exports[name] = []
         code = _strip_comments(self._files[name])
+        if name == _NODEJS_MODULE:
+            code = "".join(f"export const {export} = () => null;\n" for _, export in _EXPORT.findall(code))
         if any(line.count("`") % 2 for line in code.splitlines()):
             raise ValueError(f"{name} has a template literal that spans lines; join its lines with +")
         imports = []

@@ -1,4 +1,4 @@
-"""TLS for the HTTP ports of a protected node.
+"""TLS for the HTTP ports of a node.
 
 The event loop's own TLS support fixes the context when a port starts to listen, hides a connection until its handshake
 is complete, and buffers up to 256 KiB in each direction where the memory budget cannot see it. ``TlsTransport`` instead

@@ -38,13 +38,13 @@ const ACCESS_CODES = ["unauthenticated", "unauthorized"];
 const withTrailingSlash = (gateway) => gateway.replace(/[^/]$/, "$&/");
 
 /**
- * The credentials for a gateway with TLS or access control.
+ * The credentials for a gateway.
  *
  * `token` is a bearer token, or a function that returns the current one and is called for every request. `ca` holds the
  * PEM certificates that are trusted instead of the system's, and works only in Node.js. In Node.js, the defaults are
- * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE. An empty string turns a default off. A gateway
- * address may also be a link that ends with #token=TOKEN. Its token takes precedence over the defaults. If
- * AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
+ * AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE, and AGENTWORLD_CA_FILE, or else those of the user's own local world. An
+ * empty string turns a default off. A gateway address may also be a link that ends with #token=TOKEN. Its token takes
+ * precedence over the defaults. If AGENTWORLD_GATEWAY is set, only its addresses get the token of the environment.
  * @typedef {{ token?: string | (() => string | Promise<string>), ca?: string | Uint8Array }} Credentials
  */
 

@@ -14,7 +14,8 @@ const RENEWABLE_REASONS = ["invalid_token", "missing_token", "token_unavailable"
 const MAX_KNOWN_GATEWAYS = 256;
 
 const knownGateways = new Set(); // the base URLs at which a gateway has accepted a request, the latest last
-const baseOf = (url) => url.split("/v1/")[0];
+// Requests for localhost go to 127.0.0.1 while the user's own world listens there.
+const baseOf = (url) => url.split("/v1/")[0].replace("//localhost:", "//127.0.0.1:");
 export const isKnownGateway = (url) => knownGateways.has(baseOf(url));
 
 export function rememberGateway(url) {

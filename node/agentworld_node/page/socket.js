@@ -4,7 +4,8 @@
 // retried, the result is null and the caller repeats the action over HTTP. Retries, the renewal of tokens and the
 // errors of connections are therefore implemented once, in `request`. A later action opens a new socket.
 
-import { resolveToken, resolveTrust } from "./credentials.js";
+import { resolveToken } from "./credentials.js";
+import { resolveTrust } from "./environment.js";
 import { rememberGateway, sleep } from "./retries.js";
 import { isFinalResult, MIN_BYTES_PER_TIMEOUT, resolveTarget } from "./transport.js";
 import { openWebSocket, supportsWebSocket } from "./websocket.js";

@@ -1,6 +1,7 @@
 // HTTP requests to a gateway, with credentials and retries, and the parser for its event streams.
 
-import { environmentToken, fetchWithTrust, resolveToken, resolveTrust, splitTokenLink } from "./credentials.js";
+import { markFixed, resolveToken, splitTokenLink } from "./credentials.js";
+import { environmentToken, fetchWithTrust, readOwnWorld, resolveTrust } from "./environment.js";
 import { AccessDenied, GatewayError, inWords } from "./errors.js";
 import { splitGateways } from "./failover.js";
 import { awaitNewToken, isKnownGateway, rememberGateway, Retries, sleep } from "./retries.js";
@@ -66,7 +67,8 @@ function resolveUrl(address) {
 }
 
 /**
- * Return the absolute `url` of a link, and the `token` for it: the option, the link's, or the environment's.
+ * Return the absolute `url` of a link, and the `token` for it: the option, the link's, the environment's, or that of
+ * the user's own world. `nextToken` tells whether there is another token after a denial.
  *
  * The URL is at `gateway`, which is the current one of the link's `gateways`.
  */
@@ -78,7 +80,14 @@ export function resolveTarget(link, token, isGateway = true) {
     const message = `gateway: ${address} is not an HTTP URL; use a URL such as http://127.0.0.1:8080`;
     throw new GatewayError(message, { code: "invalid_field", retryable: false });
   }
-  return { url, token: token ?? linkToken ?? environmentToken(url, isGateway), gateways, gateway: gateways.current };
+  const given = token ?? linkToken ?? environmentToken(url, isGateway);
+  const target = { url, token: given, nextToken: given, gateways, gateway: gateways.current };
+  if (given !== null) return target;
+  const nextToken = () => readOwnWorld(url, "token");
+  const own = nextToken();
+  if (!own) return { ...target, nextToken: markFixed(nextToken) };
+  // localhost may resolve to ::1, where another user can listen on the same port.
+  return { ...target, url: url.replace("http://localhost:", "http://127.0.0.1:"), token: own, nextToken };
 }
 
 /** Record whether a target's gateway is stalled. Return whether to repeat the read, because another one is healthy. */
@@ -109,13 +118,13 @@ export async function request(link, accept, { token: tokenOption, ca, patience, 
   const headers = { Accept: accept, ...options.headers };
   for (let wasDenied = false, retries; ; ) {
     const target = resolveTarget(link, tokenOption, isGateway);
-    const { url, token, gateways, gateway } = target;
+    const { url, token, nextToken, gateways, gateway } = target;
     retries ??= new Retries(gateways.addresses.find(isKnownGateway) ?? url, patience);
-    let sentToken, isStalled;
+    let sentToken, isStalled, trust;
     const onResponse = (response) => (isStalled = response.headers.has("Agentworld-Stalled"));
     onAttempt?.(target);
     const attempt = async (deadline, onBytes) => {
-      const trust = resolveTrust(url, ca, deadline);
+      trust = resolveTrust(url, ca, deadline);
       sentToken = await resolveToken(token);
       return requestOnce(url, sentToken, { ...options, headers, trust, signal: deadline, onBytes, onResponse });
     };
@@ -129,9 +138,12 @@ export async function request(link, accept, { token: tokenOption, ca, patience, 
     if (isAnsweredRead && (await reportStall(target, isStalled, probeOptions))) continue;
     if ("value" in outcome) return outcome.value;
     signal?.throwIfAborted();
+    // A local world may have started since its CA was looked up.
+    if (trust === null && ca !== "" && url.startsWith("https:") && readOwnWorld(url, "ca")) continue;
+    if (cause && cause !== "busy") token?.onOutage?.();
     if (cause) gateways.failOver(gateway);
     if (error instanceof AccessDenied) {
-      if (wasDenied || !(await awaitNewToken(token, sentToken, { denial: error, url, signal }))) throw error;
+      if (wasDenied || !(await awaitNewToken(nextToken, sentToken, { denial: error, url, signal }))) throw error;
       wasDenied = true;
       continue;
     }
@@ -249,7 +261,7 @@ function parseDenial(httpStatus, error, url) {
   const remedy = lacksOption
     ? "pass the option token, or set AGENTWORLD_TOKEN and AGENTWORLD_GATEWAY"
     : error.remedy;
-  return new AccessDenied(inWords({ ...error, remedy }), error);
+  return Object.assign(new AccessDenied(inWords({ ...error, remedy }), error), { cause: error });
 }
 
 /** Parse a response body as server-sent events, and yield them. `onChunk` is called whenever any data arrives. */

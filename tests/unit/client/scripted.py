@@ -53,10 +53,12 @@ async def hang_up(request: web.Request) -> web.StreamResponse:
 
 
 @asynccontextmanager
-async def scripted(*answers: web.Response | Answer, worlds: Sequence[bytes] = ()) -> AsyncIterator[ScriptedGateway]:
+async def scripted(
+    *answers: web.Response | Answer, worlds: Sequence[bytes] = (), port: int = 0
+) -> AsyncIterator[ScriptedGateway]:
     gateway = ScriptedGateway(*answers, worlds=worlds)
     app = web.Application(client_max_size=2**26)
     app.router.add_route("*", "/{path:.*}", gateway.answer)
-    async with TestServer(app) as server:
+    async with TestServer(app, port=port) as server:
         gateway.url = str(server.make_url("")).rstrip("/")
         yield gateway

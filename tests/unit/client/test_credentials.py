@@ -41,7 +41,7 @@ TLS_REQUIRED = refusal(400, "tls_required", retryable=False)
 
 
 def chosen(url: str = URL, **arguments: Any) -> Credentials:
-    return next(CredentialLookup([url], **arguments).candidates(url))
+    return next(CredentialLookup([url], **arguments).resolve(url)).credentials
 
 
 @pytest.mark.parametrize(
@@ -253,10 +253,10 @@ def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_
     path, url = tmp_path / "token", "https://world.example.com"
     path.write_text(OLD)
     lookup = CredentialLookup([url], token_file=path)
-    assert [item.token for item in lookup.candidates(url)] == [OLD]
+    assert [item.credentials.token for item in lookup.resolve(url)] == [OLD]
     path.write_text(NEW)
-    assert [item.token for item in lookup.candidates(url)][-1] == NEW
-    assert [item.token for item in lookup.candidates(url)] == [NEW, OLD, NEW]
+    assert [item.credentials.token for item in lookup.resolve(url)][-1] == NEW
+    assert [item.credentials.token for item in lookup.resolve(url)] == [NEW, OLD, NEW]
 
 
 def signed(**claims):
@@ -293,9 +293,9 @@ def test_a_share_link_does_not_get_the_previous_token_of_a_file_if_that_is_for_a
     monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", str(path := tmp_path / "token"))
     path.write_text(signed(aud="another world"))
     lookup = CredentialLookup([link := add_audiences(f"{URL}/invite/secret", ["cup"])])
-    assert next(lookup.candidates(link)).token == ""
+    assert next(lookup.resolve(link)).credentials.token == ""
     path.write_text(signed(aud="cup"))
-    assert {each.token for each in lookup.candidates(link)} == {"", signed(aud="cup")}
+    assert {each.credentials.token for each in lookup.resolve(link)} == {"", signed(aud="cup")}
 
 
 async def test_a_running_client_waits_for_the_late_renewal_of_an_expired_token(tmp_path):
