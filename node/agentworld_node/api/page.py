@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 
 from aiohttp import web
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotFound
-from agentworld_node.api.page_bundle import build_bundle
+from agentworld_node.api.page_bundle import Bundle, build_bundle
 from agentworld_node.api.requests import accepts_gzip
 from agentworld_node.node import Node
 
 PAGE_DIR = Path(__file__).parents[1] / "page"
+REALM_HEADER = "Agentworld-Realm"
+_REALM_TAG = '<meta name="realm" content="{}">'
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 # The page can load and run only its own files. Trusted Types prevent any string from being parsed as HTML.
 _POLICY = (
@@ -64,9 +66,12 @@ def page_response(request: web.Request, node: Node, *, name: str | None = None) 
         )
     if name is not None and name not in _load_files():
         raise NotFound("is not a file of the web UI", field="name", value=name)
-    resource = _build_resource(name, _SELF_AND_SUPERVISOR if node.time_control.state.control else _SELF)
+    realm = _realm_of(node) if name is None else ""
+    resource = _build_resource(name, _SELF_AND_SUPERVISOR if node.time_control.state.control else _SELF, realm)
     # The tag is weak, because the compressed and the plain response share it.
     headers = {**_HEADERS, "Content-Security-Policy": resource.policy, "ETag": f'W/"{resource.version}"'}
+    if realm:
+        headers[REALM_HEADER] = realm
     if any(tag.value == resource.version for tag in request.if_none_match or ()):
         return web.Response(status=304, headers=headers)
     body = resource.content
@@ -75,11 +80,22 @@ def page_response(request: web.Request, node: Node, *, name: str | None = None) 
     return web.Response(body=body, content_type=resource.media_type, charset="utf-8", headers=headers)
 
 
+def _realm_of(node: Node) -> str:
+    """Return the name under which the page stores its tokens. Each party of a world has tokens of its own."""
+    owner = f"realm {node.ledger.genesis_hash} {node.settings_file.content.instance.party}"
+    return hashlib.sha256(owner.encode()).hexdigest()[:16]
+
+
 @cache
-def _build_resource(name: str | None, connections: str) -> _Resource:
+def _load_bundle() -> Bundle:
+    return build_bundle(_load_files())
+
+
+@lru_cache(maxsize=256)
+def _build_resource(name: str | None, connections: str, realm: str) -> _Resource:
     if name is None:
-        bundle = build_bundle(_load_files())
-        text, media_type = bundle.html, "text/html"
+        bundle = _load_bundle()
+        text, media_type = bundle.html.replace(_REALM_TAG.format(""), _REALM_TAG.format(realm), 1), "text/html"
         scripts, styles = f"{_SELF} {bundle.script_source}", f"{_SELF} {bundle.style_source}"
     else:
         text, media_type = _load_files()[name], _MEDIA_TYPES[Path(name).suffix]

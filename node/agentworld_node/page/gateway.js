@@ -2,6 +2,7 @@
 
 import { inWords } from "./client.js";
 import { BackwardReader } from "./history.js";
+import { loseTouch } from "./realm.js";
 import { get, send } from "./session.js";
 import { readServerSentEvents, withDeadline } from "./transport.js";
 import { decode, unhex } from "./wire.js";
@@ -191,4 +192,5 @@ async function* readEventStream(path, signal, onChunk) {
   } catch {
     // A broken stream just ends. The caller then reconnects, which reports the cause if it persists.
   }
+  loseTouch();
 }

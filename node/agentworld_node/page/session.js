@@ -6,11 +6,11 @@
 
 import { AccessDenied } from "./client.js";
 import { markFixed, resolveToken, splitTokenLink, unescapeToken } from "./credentials.js";
+import { isSameWorld, loseTouch, STORAGE_SCOPE } from "./realm.js";
 import { forgetTicket, onTicketChange, storedTicket, storeTicket } from "./tickets.js";
 import { readJson, request } from "./transport.js";
 
-// A reverse proxy can serve several worlds under one origin.
-const STORAGE_KEY = `agent-world token ${location.pathname}`;
+const STORAGE_KEY = `agent-world token ${STORAGE_SCOPE}`;
 // The token may be combined with a block or a comparison, as in #300&token=TOKEN or #token=TOKEN&45-300.
 const TOKEN_FRAGMENT = /^#(?:(?<before>.*?)&)?token(?:=|%3[Dd])(?<token>.*?)(?:&(?<after>\d+(?:-\d+)?))?$/;
 const PERMISSION_HEADER = "Agentworld-May";
@@ -19,7 +19,7 @@ const SIGN_IN_TIMEOUT_MS = 15_000;
 
 export const session = {
   denial: null, // the AccessDenied that has locked the session
-  acceptsTokens: false, // whether the world has access control
+  acceptsTokens: false, // whether the user can sign in, which a guest cannot
   isGuest: false, // whether the page was opened with a link from `agentworld share`
   isReadOnly: false, // whether the token, the share link or the anonymous role only allows reading
   isPlayer: null, // whether the role is Player, which may read only through the player API; null until it is known
@@ -35,9 +35,10 @@ export const sessionEvents = new EventTarget();
 const emit = (type) => sessionEvents.dispatchEvent(new Event(type));
 
 let unstoredToken = null; // the token, if the browser blocks sessionStorage
+let newToken = ""; // a token for the world that has the address now, until it is known to be this page's world
 
 /** Return the token of this tab, or "". */
-export const currentToken = () => tabToken() || storedTicket();
+export const currentToken = () => newToken || tabToken() || storedTicket();
 
 function tabToken() {
   try {
@@ -48,6 +49,7 @@ function tabToken() {
 }
 
 function storeToken(token) {
+  newToken = "";
   try {
     if (token) sessionStorage.setItem(STORAGE_KEY, token);
     else sessionStorage.removeItem(STORAGE_KEY);
@@ -57,9 +59,21 @@ function storeToken(token) {
   }
 }
 
+/** Return once the token may be sent. If another world has taken the address, load its page instead. */
+async function confirm() {
+  if (!currentToken()) return;
+  if (!(await isSameWorld())) {
+    const fragment = newToken && `#token=${encodeURIComponent(newToken)}`;
+    history.replaceState(null, "", location.pathname + location.search + fragment);
+    await reload();
+  }
+  if (newToken) storeToken(newToken);
+}
+
 /** The options that make the client library use the token of this tab. */
 export const credentials = {
-  token: markFixed(() => currentToken()), // the page asks for a new token at once
+  // The token is fixed, because the page asks for a new one at once.
+  token: Object.assign(markFixed(() => currentToken()), { confirm, onOutage: loseTouch }),
   onRetry(error, cause) {
     if (cause !== "busy") sessionEvents.dispatchEvent(new CustomEvent("outage", { detail: error }));
   },
@@ -173,12 +187,14 @@ export async function signIn(text) {
   const token = await resolveToken(splitTokenLink(text).token ?? text);
   const mayAct = await checkToken(token);
   if (!token) forgetTicket();
+  loseTouch();
   useToken(token, false);
   return mayAct;
 }
 
 function useToken(token, isFromLink) {
-  storeToken(token);
+  if (token) newToken = token;
+  else storeToken("");
   Object.assign(session, { denial: null, isFromLink });
   emit("change");
   emit("signin");
@@ -192,9 +208,10 @@ export function signOut() {
 }
 
 /** Sign in with the token in the URL fragment, and remove it from the address bar and the tab's history. */
-function takeTokenFromLink() {
+function takeTokenFromLink(hashChange) {
   const { before, token, after } = location.hash.match(TOKEN_FRAGMENT)?.groups ?? {};
   if (token === undefined) return;
+  if (hashChange) loseTouch(); // the browser does not load the page again for a link that differs only in its fragment
   const heights = before || after;
   history.replaceState(null, "", location.pathname + location.search + (heights ? `#${heights}` : ""));
   useToken(unescapeToken(token), true);
@@ -205,7 +222,7 @@ addEventListener("hashchange", takeTokenFromLink);
 // The Back button can restore a page as it was left, although the user has signed out since.
 addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
 onTicketChange(() => {
-  if (tabToken()) return;
+  if (newToken || tabToken()) return;
   if (storedTicket()) useToken("", true);
   else location.reload(); // the player has signed out in another tab
 });

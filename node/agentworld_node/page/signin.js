@@ -1,4 +1,4 @@
-// The prompt for a token, and the header's controls for signing in and out. Only worlds with access control show them.
+// The prompt for a token, and the header's controls for signing in and out.
 
 import { $ } from "./dom.js";
 import { checkToken, currentToken, session, sessionEvents, signIn, signOut } from "./session.js";
@@ -29,8 +29,10 @@ async function promptAfterDenial(denial) {
   if (denial.reason === "agent_banned") return openPrompt(`${denial.message}.`, "", "You are banned");
   const hadToken = denial.reason !== "missing_token";
   const linkAdvice = "Ask the organizer for a new link, and open it in this browser.";
+  const [, tokenPlace] = denial.cause?.message.match(/( The token .*)/s) ?? []; // the Secret or the file
   if (hadToken && session.isFromLink) openPrompt(linkAdvice, denial.message, "This link is not valid");
-  else openPrompt("This world requires an access token.", hadToken ? denial.message : "");
+  else if (hadToken) openPrompt("This world requires an access token.", denial.message);
+  else openPrompt(`This world requires an access token.${tokenPlace ? `${tokenPlace}.` : ""}`);
   const isPublic = hadToken && (await checkToken("").then(() => true, () => false));
   if (!isPublic || denial !== session.denial) return;
   $("sign-in-reason").textContent = "Enter another access token, or continue without one.";

@@ -3,9 +3,10 @@
 // localStorage has one token for each agent. Each tab remembers which agent it plays, so two players can share a
 // browser, and a new link renews the token of all tabs of its agent. A new tab plays the agent of the latest link.
 
-// A reverse proxy can serve several worlds under one origin.
-const AGENT_KEY = `agent-world agent ${location.pathname}`;
-const ticketKey = (agentId) => `agent-world ticket ${location.pathname} ${agentId}`;
+import { STORAGE_SCOPE } from "./realm.js";
+
+const AGENT_KEY = `agent-world agent ${STORAGE_SCOPE}`;
+const ticketKey = (agentId) => `agent-world ticket ${STORAGE_SCOPE} ${agentId}`;
 
 /** Return the result of an access to the browser's storage, or null if the browser blocks it. */
 function unlessBlocked(access) {

@@ -70,6 +70,7 @@ async def test_cached_page_is_valid_until_a_file_changes(
         files = page._load_files()
         monkeypatch.setattr(page, "_load_files", lambda: files | {"wire.js": files["wire.js"] + "upgraded();\n"})
         monkeypatch.setattr(page, "_build_resource", page._build_resource.__wrapped__)
+        monkeypatch.setattr(page, "_load_bundle", page._load_bundle.__wrapped__)
         async with session.get(path, headers=cached) as third:
             assert (third.status, "upgraded();" in await third.text()) == (200, True)
 
