@@ -63,7 +63,7 @@ async def test_browser_example_acts_and_verifies_from_another_server(project: Pa
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         async with served(project, str(state.gateway)) as address:
-            await seen.open(address)
+            await seen.open(f"{address}/#token={local.token}")
             await seen.shows("#head", state.genesis_hash)
             async with seen.submitting_over_a_socket():
                 await seen.click("#join")
