@@ -214,7 +214,8 @@ class WorldReconciler:
             return
         self._access.revoke_tickets()
         deadline = time.monotonic() + TICKET_KEY_TIMEOUT_SECONDS
-        while (plan := self.update_access()) and time.monotonic() < deadline:
+        while time.monotonic() < deadline:
+            plan = self.update_access()
             if all(revision in (None, plan.policy.revision) for revision in self._access_revisions().values()):
                 return
             await asyncio.sleep(0.1)
