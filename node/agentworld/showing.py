@@ -29,8 +29,8 @@ HEIGHT_BYTES = 8
 class Shown:
     """A running web page for a world, as returned by ``World.show``.
 
-    The page is served at ``url`` until ``close`` is called or the program ends. A background thread sends it the
-    blocks, so a slow page never delays the world.
+    ``url`` is a link with a random token, for a browser or as the gateway address of a client. The page is served until
+    ``close`` is called or the program ends. A background thread sends it the blocks, so it never delays the world.
     """
 
     def __init__(self, chain: MemoryChain, port: int):

@@ -17,6 +17,7 @@ from tempfile import TemporaryDirectory
 
 from agentworld.modules import engine
 from agentworld.showing import HEIGHT_BYTES
+from agentworld_client import keys
 from agentworld_client.audit.archive import BLOCK_LIMIT, ArchiveSource
 from agentworld_client.query.extent import Progress
 from agentworld_core.codec import decode, encode
@@ -25,7 +26,13 @@ from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
 from agentworld_node.api.server import http_server
 from agentworld_node.health import NodeHealth, Reason
 from agentworld_node.node import Node
-from agentworld_node.observer import prepare_observer_dir
+from agentworld_node.observer import (
+    build_dialing_network,
+    build_link,
+    build_owner_access,
+    load_token,
+    prepare_observer_dir,
+)
 from agentworld_node.storage.filesystem import UnsyncedFiles
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from agentworld_util.files import write_atomically
@@ -105,9 +112,9 @@ class _PlaybackNode(Node):
 
 
 async def show(recording: Recording, port: int, ready: Callable[[str], None], *, progress: Progress) -> None:
-    """Serve a recording on a loopback port until it ends, and call ``ready`` with the URL once the server listens.
+    """Serve a recording on a loopback port until it ends, and call ``ready`` with a link once the server listens.
 
-    The node's data is in a temporary directory, which is deleted afterwards.
+    The link has a random token. The node's data is in a temporary directory, which is deleted afterwards.
     """
     async with contextlib.aclosing(recording):
         genesis, height = await anext(recording, None), await anext(recording, None)
@@ -120,13 +127,15 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None], *,
             write_atomically(Path(config.genesis_file), encode(genesis))
             # Paused, so that the node does not wait for beats.
             write_atomically(Path(temp_dir, TIME_FILE), encode_time_state(TimeState(paused=True, recording=True)))
-            node = _PlaybackNode(config, sandbox=engine(), files=UnsyncedFiles())
+            identity, token = keys.load(config.identity_file), load_token(Path(temp_dir))
+            network, access = build_dialing_network(identity), build_owner_access(token, identity)
+            node = _PlaybackNode(config, network=network, sandbox=engine(), files=UnsyncedFiles(), access_file=access)
             node.health.recorded_height = height
             listening = asyncio.Event()
 
             async def play() -> None:
                 await listening.wait()
-                ready(f"http://{config.http_host}:{node.http_port}")
+                ready(build_link(node, token))
                 progress(0, height)
                 async for item in recording:
                     if isinstance(item, int):

@@ -25,7 +25,7 @@ from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_node.config_files import read_peers, read_settings
 from agentworld_node.util.logs import local_time
 from agentworld_supervisor import interfaces
-from agentworld_supervisor.endpoints import read_default_token
+from agentworld_supervisor.endpoints import read_default_token, read_policy
 from agentworld_supervisor.status import (
     RESPONSIVE_PHASES,
     STOPPING_PHASE,
@@ -377,16 +377,25 @@ def _print_addresses(host: str | None) -> None:
 def observe_command(state: WorldState) -> str:
     """Return the ``agentworld observe`` command line for a world, or an empty string if it would not work.
 
-    That is the case while no node has an address or the world stops, and if it admits only its own and listed peers.
+    That is the case while no node has an address or the world stops, and if it admits only its own nodes.
     """
-    if state.access.get("peers") == "Members" or state.phase == STOPPING_PHASE:
+    is_closed = state.access.get("peers") == "Members"
+    if state.phase == STOPPING_PHASE or (is_closed and not _lists_peers(Path(state.data))):
         return ""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
     answering = [node.node_id for node in state.nodes if node.phase in RESPONSIVE_PHASES]
     peer = min(peers, key=lambda peer: peer.node_id not in answering, default=None)
     world_options = ("--world", state.world_id, "--genesis-hash", state.genesis_hash)
-    return shlex.join(["agentworld", "observe", *world_options, "--peer", peer.addresses[0]]) if peer else ""
+    if peer is None:
+        return ""
+    identity = ("--identity-file", "observer.pem") if is_closed else ()
+    return shlex.join(["agentworld", "observe", *world_options, "--peer", peer.addresses[0], *identity])
+
+
+def _lists_peers(world_dir: Path) -> bool:
+    policy = read_policy(world_dir)
+    return policy is not None and bool(policy.allowed_peers)
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:

@@ -1,4 +1,4 @@
-"""The access file of a protected node, and the TLS contexts and issuer keys that follow from it."""
+"""The access file of a node, and the TLS contexts and issuer keys that follow from it."""
 
 from __future__ import annotations
 
@@ -48,17 +48,19 @@ def read_access_policy(path: Path) -> AccessPolicy:
 class AccessFile:
     """The last valid access policy of a node, with the TLS contexts of its two HTTP ports.
 
-    The constructor raises InvalidField if the file is unusable, so that a protected node never starts without a policy.
+    The constructor raises InvalidField if the file is unusable, so that a node never starts without its policy. A node
+    that has no control plane is given a fixed policy as ``source``, and None as ``internal_port``.
     """
 
-    def __init__(self, path: Path, *, internal_port: int, identity: Ed25519Signer):
+    def __init__(self, source: Path | AccessPolicy, *, internal_port: int | None, identity: Ed25519Signer):
         self.internal_port = internal_port
         self.client_context: ssl.SSLContext | None = None
         """The context of the client port. It is None without TLS, and while there is no usable certificate."""
         self.certificate: CertificateFacts | None = None
         self._identity = identity
         self._load_problem = ""
-        self._file = WatchedFile(str(path), read_access_policy, initial=read_access_policy(path), on_change=self._apply)
+        path, policy = (str(source), read_access_policy(source)) if isinstance(source, Path) else ("", source)
+        self._file = WatchedFile(path, read_access_policy, initial=policy, on_change=self._apply)
         self._load_certificate(self.policy.tls)
         self.bans = BanWatch(lambda: self.policy)
         self.issuer_keys = IssuerKeys(lambda: self.policy.players)

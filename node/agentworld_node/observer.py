@@ -2,6 +2,8 @@
 
 The hash authenticates the genesis, the genesis lists the validators, and their commit certificates authenticate every
 block that a peer sends. The observer therefore does not have to trust its peers, or even know their ids.
+
+The observer holds a copy of the whole world, so it has no peer port, and its HTTP port needs a token.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ import asyncio
 import dataclasses
 import json
 import logging
+import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -20,6 +23,7 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client import keys
+from agentworld_core.access import AccessPolicy, ClientRules, Role, TokenGrant, token_digest
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -35,6 +39,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.access_spec import INTERNAL_PORT
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
+from agentworld_core.signing import Ed25519Signer
 from agentworld_node.access_file import AccessFile
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.config_files import read_genesis
@@ -55,6 +60,7 @@ from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_node.util.lazy_sandbox import LazySandbox
 from agentworld_util.files import write_atomically
 from agentworld_util.os_errors import system_refused
+from agentworld_util.secret_files import read_secret
 
 __all__ = ["Observer", "Origin", "observe"]
 
@@ -65,6 +71,7 @@ STALL_SECONDS = 30.0
 """After this long without progress, the observer looks for the cause. Every node announces its head every 2 s."""
 POLL_SECONDS = 0.05
 REFUSED_POLL_SECONDS = 1.0
+TOKEN_FILE = "token"  # noqa: S105 - the name of a file in the observer's directory
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -161,12 +168,14 @@ class Origin:
 
 
 class Observer:
-    """A handle to a running observer. Its ``url`` serves the same read API and events as any other node."""
+    """A handle to a running observer.
 
-    def __init__(self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None]):
+    Its ``url`` is a link with the observer's token. It serves the same read API and events as any other node.
+    """
+
+    def __init__(self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None], *, token: str):
         self.node = node
-        scheme = "http" if node.access is None or node.access.tls is None else "https"
-        self.url = f"{scheme}://{host_port(node.config.http_host, node.http_port)}"
+        self.url = build_link(node, token)
         self._origin = origin
         self._server = server
         self._running = running
@@ -260,12 +269,12 @@ async def observe(
 ) -> AsyncIterator[Observer]:
     """Run an observer of a world for the duration of the context.
 
-    Its data and network identity are stored in the directory ``folder``, and a later run resumes from there. Without
-    one, a temporary directory is used. With ``replay``, the observer executes and keeps all blocks. Otherwise it starts
-    at the latest snapshot and keeps only recent blocks.
+    Its data, token and network identity are stored in the directory ``folder``, and a later run resumes from there.
+    Without one, a temporary directory is used. With ``replay``, the observer executes and keeps all blocks. Otherwise
+    it starts at the latest snapshot and keeps only recent blocks.
 
-    ``identity_file`` is a key file to use as the network identity instead. A world with a closed peer network must list
-    the peer id of that key. With ``access_path``, the observer enforces that access file, like a protected node.
+    ``identity_file`` is a key file to use as the network identity instead. The World must list the observer's peer id
+    in ``allowedPeers``. With ``access_path``, the observer enforces that access file instead of its own token.
     """
     peers = origin.parse_peers()
     async with AsyncExitStack() as stack:
@@ -283,10 +292,12 @@ async def observe(
             identity_file=identity_file,
         )
         identity = keys.load(config.identity_file)
-        access = None
-        if access_path is not None:
-            access = AccessFile(access_path, internal_port=internal_port, identity=identity)
-        network = network or TlsNetwork(NetworkConfig(seed=identity.seed))
+        if access_path is None:
+            token = load_token(folder)
+            access = build_owner_access(token, identity)
+        else:
+            token, access = "", AccessFile(access_path, internal_port=internal_port, identity=identity)
+        network = network or build_dialing_network(identity)
         stack.push_async_callback(network.stop)
         await network.start()
         network.set_peers(peers)
@@ -313,10 +324,41 @@ async def observe(
                 raise InvalidField(
                     message, field="--node-data", value=folder, remedy="use a new directory for --replay"
                 )
-            yield Observer(node, origin, server, running)
+            yield Observer(node, origin, server, running, token=token)
         finally:
             node.stop()
             await asyncio.wait([running])
+
+
+def load_token(folder: Path) -> str:
+    """Return the token in an observer's directory, and generate it if there is none."""
+    path = folder / TOKEN_FILE
+    if not path.exists():
+        _write(path, f"{secrets.token_hex(32)}\n".encode())
+    return read_secret(path, field="data_folder")
+
+
+def build_owner_access(token: str, identity: Ed25519Signer) -> AccessFile:
+    """Build the access of a node without a control plane, which serves all its routes to the holder of one token.
+
+    Such a node has no internal port, so its owner reads the audit log and the metrics on the client port.
+    """
+    grant = TokenGrant(name="owner", role=Role.INTERNAL.value, digest=token_digest(token))
+    # The node has no peer port. It must accept the nodes that it dials, whose ids it may not know.
+    policy = AccessPolicy(internal_key=secrets.token_hex(32), clients=ClientRules(tokens=(grant,)), peers="Anyone")
+    return AccessFile(policy, internal_port=None, identity=identity)
+
+
+def build_dialing_network(identity: Ed25519Signer) -> Network:
+    """Build a network without a peer port."""
+    return TlsNetwork(NetworkConfig(seed=identity.seed, listen_host=None))
+
+
+def build_link(node: Node, token: str) -> str:
+    """Return the address of a listening node, with the token if there is one."""
+    scheme = "http" if node.access is None or node.access.tls is None else "https"
+    address = f"{scheme}://{host_port(node.config.http_host, node.http_port)}"
+    return f"{address}/#token={token}" if token else address
 
 
 @contextmanager
@@ -369,12 +411,12 @@ def prepare_observer_dir(
     No key is written if ``identity_file`` names another one. The caller must still write the genesis file.
     """
     peers_file = folder / PEERS_FILE
+    entries = [dataclasses.asdict(peer) for peer in nodes]
+    _write(peers_file, json.dumps(entries).encode())
     if identity_file is None:
         identity_file = folder / "identity.pem"
         if not identity_file.exists():
             keys.save(keys.generate(), identity_file)
-    entries = [dataclasses.asdict(peer) for peer in nodes]
-    _write(peers_file, json.dumps(entries).encode())
     return NodeConfig(
         world_id=world_id,
         node_id="observer",
@@ -390,7 +432,7 @@ def prepare_observer_dir(
 
 def _write(path: Path, data: bytes) -> None:
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(path, data)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomically(path, data, mode=0o600)
     except OSError as error:
         raise system_refused(error, "the observer cannot write its data", path=path) from error

@@ -8,18 +8,23 @@ import json
 import signal
 from pathlib import Path
 
+from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
+from agentworld_core.ids import peer_id_of
 from agentworld_supervisor.ports import free_port
 from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
 from tests.waiting import until
 
 
 async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_path: Path) -> None:
-    async with LocalWorld(tmp_path, world(1, gateway={"replicas": 0})) as local:
+    keys.save(identity := keys.generate(), tmp_path / "observer.pem")
+    manifest = world(1, gateway={"replicas": 0}, network={"allowedPeers": [peer_id_of(identity.public_key)]})
+    async with LocalWorld(tmp_path, manifest) as local:
         state = await local.up()
         actors = agents(2)
         (listed,) = json.loads((local.data / "peers.json").read_text())
         words = ["observe", "--world", "aurora", "--genesis-hash", state.genesis_hash, "--peer", listed["addresses"][0]]
+        words += ["--identity-file", str(tmp_path / "observer.pem")]
         async with local.client() as client:
             await client.submit(registrations(actors), wait=True)
             await client.submit(moves(actors, 3), wait=True)
@@ -42,7 +47,7 @@ async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_pat
                 assert await process.stdout.readline()
                 await client.submit(moves(actors, 3), wait=True)
                 head = (await client.status())["head"]
-                async with GatewayClient(url) as observer:
+                async with GatewayClient(url, token_file=tmp_path / "observer/token") as observer:
 
                     async def same_head() -> bool:
                         return bool((await observer.status())["head"] == head)

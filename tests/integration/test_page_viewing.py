@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -24,6 +25,7 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotAvailable
+from agentworld_core.ids import peer_id_of
 from tests.browser import Chromium, page
 from tests.integration.worlds import CLI, LocalWorld, run_cli, world
 from tests.waiting import until
@@ -55,7 +57,7 @@ async def running(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
 
 
 def url_in(line: bytes) -> str:
-    return re.findall(r"http://[\w.]+:\d+", line.decode())[0]
+    return re.findall(r"http://[\w.]+:\d+/#token=\w+", line.decode())[0]
 
 
 async def has_all(url: str, run: World) -> None:
@@ -89,7 +91,7 @@ async def test_page_follows_an_in_process_world_while_it_runs(
             assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
             assert not seen.problems
     with pytest.raises(ConnectionRefusedError):
-        socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
+        socket.create_connection(("127.0.0.1", urlsplit(shown.url).port))
 
 
 def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str], text_snapshot: SnapshotAssertion) -> None:
@@ -152,8 +154,13 @@ def key_file(folder: Path) -> str:
 
 
 @pytest.mark.parametrize("more", [[], ["--replay"]])
-async def test_observer_serves_a_read_only_page(tmp_path: Path, more: list[str]) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+async def test_observer_serves_a_read_only_page(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, more: list[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    keys.save(identity := keys.generate(), tmp_path / "observer.pem")
+    manifest = world(1, network={"allowedPeers": [peer_id_of(identity.public_key)]})
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, manifest) as local:
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()

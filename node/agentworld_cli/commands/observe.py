@@ -53,7 +53,7 @@ async def observe(
         typer.Option(
             "--identity-file",
             metavar="FILE",
-            help="Key file to use as the network identity, for a world that admits only listed peer IDs."
+            help="Key file to use as the network identity, whose peer ID the World lists in allowedPeers."
             " `agentworld keys generate FILE -o json` creates one and prints its peer ID.",
         ),
     ] = None,
@@ -73,9 +73,10 @@ async def observe(
 ) -> Answer | None:
     """Follow a world from any machine, trusting only the hash of its genesis.
 
-    The command fetches the genesis from a peer, verifies signatures and certificates, and follows new blocks. It serves
-    the state and the events like any node, so `agentworld follow --gateway` and all other read-only commands work
-    against it, and its address serves the web UI. It does not accept actions.
+    The command fetches the genesis from a peer, verifies signatures and certificates, and follows new blocks. It prints
+    a link with a generated token, which it keeps in the file `token` of its data directory. The link opens the web UI,
+    and is the --gateway for `agentworld follow` and all other read-only commands. The observer accepts no actions, and
+    no connections from other nodes.
 
     Examples:
         agentworld observe --world aurora --genesis-hash HASH --peer node.example.org:4001

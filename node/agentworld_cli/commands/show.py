@@ -25,8 +25,9 @@ async def show(
 ) -> None:
     """Serve an archive in the web UI until Ctrl-C.
 
-    Every block is verified and replayed. The web UI is available immediately, and updates as the replay proceeds.
-    To get the archive's events, you do not need this command; use `agentworld events --source`.
+    The command prints a link with a random token. Every block is verified and replayed. The web UI is available
+    immediately, and updates as the replay proceeds. To get the archive's events, you do not need this command; use
+    `agentworld events --source`.
 
     Examples:
         agentworld show world.tar

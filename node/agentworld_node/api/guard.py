@@ -137,6 +137,8 @@ class Guard:
             return ""
         if attempt.role_limit is not None or is_signed_token(attempt.token or ""):
             return ""
+        if self._access is not None and self._access.internal_port is None:
+            return "The token is in the link that `agentworld observe`, `agentworld show` or `World.show` has printed"
         accepted = {grant.name for grant in clients.tokens}
         return describe_token_places(
             self._settings.content, attempt.required, accepted=accepted, is_remote=is_proxied(request)

@@ -45,7 +45,7 @@ class StartupServer:
 
     def __init__(self, config: NodeConfig, progress: StartupProgress, access: AccessFile | None = None):
         self._config = config
-        self._port = config.http_port if access is None else access.internal_port
+        self._port = config.http_port if access is None or access.internal_port is None else access.internal_port
         self._tls = None if access is None else access.internal_context
         self._progress = progress
         self._stopped = threading.Event()

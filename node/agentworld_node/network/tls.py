@@ -91,10 +91,11 @@ class NetworkConfig:
 
     ``seed`` is the 32-byte Ed25519 seed of the identity. A ``listen_port`` of 0 selects any free port. ``announce``
     lists the ``host:port`` addresses for peers to dial, and is needed when the node listens on all interfaces.
+    If ``listen_host`` is None, the node has no peer port, and only dials.
     """
 
     seed: bytes
-    listen_host: str = "127.0.0.1"
+    listen_host: str | None = "127.0.0.1"
     listen_port: int = 0
     announce: tuple[str, ...] = ()
 
@@ -131,6 +132,7 @@ class TlsNetwork:
         self._connected: tuple[str, ...] = ()
         self._neighbors: list[str] = []
         self._dialer = self.create_dialer(self._dial, self.streams)
+        self._is_running = False
         self._listeners: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._handshakes: dict[asyncio.Task[None], str] = {}  # the remote host of each handshake task, oldest first
@@ -138,10 +140,11 @@ class TlsNetwork:
     # Network interface
 
     async def start(self) -> None:
-        if self._listeners:
+        if self._is_running:
             return
+        self._is_running = True
         try:
-            for host in hosts_to_listen_on(self.config.listen_host):
+            for host in () if self.config.listen_host is None else hosts_to_listen_on(self.config.listen_host):
                 self._listeners.append(_listen(host, self.port))
                 self.port = self._listeners[0].getsockname()[1]
             self.server.open()
@@ -159,7 +162,7 @@ class TlsNetwork:
 
     async def stop(self) -> None:
         listeners, tasks = self._listeners, [*self._tasks, *self._handshakes]
-        self._listeners, self._tasks = [], []
+        self._is_running, self._listeners, self._tasks = False, [], []
         for task in tasks:
             task.cancel()
         await asyncio.gather(self._dialer.stop(), *tasks, return_exceptions=True)
@@ -177,7 +180,7 @@ class TlsNetwork:
             raise TooLarge(
                 f"the message is {len(payload)} bytes, which exceeds the limit of {self.limits.publish_bytes}"
             )
-        if not self._listeners:
+        if not self._is_running:
             self.counts.add("dropped_outbound")
             return
         if self._reaches_all_directly():
@@ -337,7 +340,7 @@ class TlsNetwork:
     def addresses(self) -> tuple[str, ...]:
         if self.config.announce:
             return self.config.announce
-        if listens_on_all(self.config.listen_host):
+        if self.config.listen_host is None or listens_on_all(self.config.listen_host):
             return ()
         return (host_port(self.config.listen_host, self.port),)
 
@@ -406,7 +409,7 @@ class TlsNetwork:
         is_over_limit = (
             not is_outbound and peer_id not in self.known_peers and len(unknown_peers) >= self.limits.unknown_peers
         )
-        return peer_id in self._banned or is_over_limit or not self._listeners
+        return peer_id in self._banned or is_over_limit or not self._is_running
 
     def create_dialer(self, dial: Dial, connected: Container[str]) -> Dialer:
         return Dialer(self.peer_id, dial, connected=connected, reachable=self.connected, counters=self.counts)
@@ -422,7 +425,7 @@ class TlsNetwork:
         A peer that is not admitted by its id is not dialed either. If only its address is known, it is dialed and then
         checked. The dialers are updated only while the network is running.
         """
-        if self._listeners:
+        if self._is_running:
             peers = [
                 peer
                 for peer in self._peers

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 
 import pytest
@@ -9,6 +10,7 @@ from rich.console import Console
 
 from agentworld_cli.kubectl.status import build_world_state
 from agentworld_cli.world_view import observe_command, print_world, world_table
+from agentworld_core.access import AccessPolicy
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_supervisor.status import NodeState, WorldState
@@ -28,6 +30,13 @@ def test_observe_command_uses_a_running_local_node_as_peer(tmp_path, runs):
     ]
     state = WorldState(world="ada", world_id="w", genesis_hash="ab", gateway="", data=str(tmp_path), nodes=tuple(nodes))
     assert observe_command(state).endswith(f"--peer {runs}:1")
+
+    closed = dataclasses.replace(state, access={"peers": "Members"})
+    assert observe_command(closed) == ""
+    (tmp_path / "access").mkdir()
+    policy = AccessPolicy(internal_key="a" * 64, peers="Members", allowed_peers=(ids[3],))
+    (tmp_path / "access/access.json").write_text(policy.to_json())
+    assert observe_command(closed).endswith(f"--peer {runs}:1 --identity-file observer.pem")
 
 
 def test_an_unknown_height_is_not_shown_as_zero(capsys):

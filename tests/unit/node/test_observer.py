@@ -104,6 +104,10 @@ class TestStandaloneObserver:
             assert again.drained > 0
             async with GatewayClient(observer.url) as client:
                 assert (await client.status())["head"] == again.head
+                assert await client.audit(), "there is no internal port, so the token covers every route"
+            async with GatewayClient(observer.url.partition("/#")[0]) as stranger:
+                with pytest.raises(AgentWorldError, match="The token is in the link that `agentworld observe`"):
+                    await stranger.status()
 
     @pytest.mark.slow
     async def test_resumes_from_its_data_directory_and_refuses_another_genesis(
@@ -116,10 +120,13 @@ class TestStandaloneObserver:
         async with self.observing(alone, folder=folder) as observer:
             assert (await observer.sync()).head["height"] == 7
             assert observer.node.ledger.start_height == 6, "that of the newest snapshot"
-            identity = observer.node.identity.public_key
+            identity, token = observer.node.identity.public_key, observer.url.partition("#token=")[2]
+        assert (folder / "token").read_text().strip() == token
+        assert [path.stat().st_mode & 0o077 for path in (folder, folder / "token")] == [0, 0]
         async with self.observing(alone, folder=folder) as observer:
             assert observer.node.ledger.height == 7
             assert observer.node.identity.public_key == identity
+            assert observer.url.endswith(f"/#token={token}")
         assert isinstance(await self.fails(alone, folder=folder, genesis_hash="0" * 64), InvalidField)
         assert "--replay" in str(await self.fails(alone, folder=folder, replay=True))
         async with self.observing(alone, replay=True) as observer:
