@@ -133,6 +133,7 @@ async def test_status_combines_the_operator_status_and_a_node_status(
     harness.nodes.unreachable = ["aurora-3"]
     await harness.settle()
     cluster.says |= {"objects": objects(harness), "port": int(node.url.rpartition(":")[2])}
+    cluster.says["secrets"]["aurora-token-default"] = harness.kube.read("Secret", "aurora-token-default")["data"]
     shown = await asyncio.to_thread(cluster.invoke, "status", "-n", "default")
     assert shown.exit_code == 0, shown.output
     assert "World aurora: degraded" in shown.output
