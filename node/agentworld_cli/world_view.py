@@ -279,7 +279,7 @@ def print_access(state: WorldState) -> None:
         return
     certificate = access.get("certificate")
     pairs = [("TLS", "off")] if certificate is None else _describe_certificate(certificate)
-    pairs += [("anonymous", access.get("anonymous")), ("peers", access["peers"])]
+    pairs += [("anonymous", access.get("anonymous", "-")), ("peers", access["peers"])]
     if "players" in access:
         issuer = ", ".join(access["players"].get("issuers", ())) or access["players"].get("issuer")
         pairs.append(("players", f"tickets, and tokens of {issuer}" if issuer else "tickets"))
