@@ -403,7 +403,7 @@ def authorize(client: Client, required: Role) -> None:
         raise _internal_key_required()
     if is_internal_route:
         raise Unauthorized(
-            "this route is served only on the internal port, because the world has access control",
+            "this route is served only on the internal port",
             remedy=_INTERNAL_REMEDY,
             reason="internal_route",
         )
