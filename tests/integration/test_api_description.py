@@ -16,6 +16,7 @@ import pytest
 import pytest_asyncio
 from typer._completion_shared import get_completion_script
 
+from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
@@ -64,7 +65,8 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
             await seen.click("#details button", "Sign and submit")
             await seen.shows("#details [role=status]", says)
 
-        await seen.open(f"{gateway}/")
+        token = (tmp_path / "world" / DEFAULT_TOKEN_FILE).read_text().strip()
+        await seen.open(f"{gateway}/#token={token}")
         await seen.shows("#details", "first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
+from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, page
@@ -75,7 +76,8 @@ for (const speed of [2, 0.125]) console.log((await ivy.act("sea.sail", {{ speed 
 
 async def test_page_submits_and_shows_floats(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, sea(tmp_path) as gateway:
-        await seen.open(f"{gateway}/")
+        token = (tmp_path / "world" / DEFAULT_TOKEN_FILE).read_text().strip()
+        await seen.open(f"{gateway}/#token={token}")
         await seen.shows("#details", "first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")

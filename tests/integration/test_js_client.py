@@ -44,7 +44,8 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
 
 
 async def test_js_libp2p_client_reads_and_verifies_a_world(client: Path, tmp_path: Path) -> None:
-    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True})
+    # The client is an unknown peer, which only an open network admits.
+    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True, "peers": "Anyone"})
     # The last epoch starts soon after the previous one was published, so at first the DHT lacks the heads' epoch.
     signing = {"rotation": {"overlap": "4s"}}
     async with LocalWorld(tmp_path, quick, key(**signing)) as local:

@@ -21,7 +21,7 @@ from tests.waiting import until
 async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Path, browser: type[Page]) -> None:
     async with page(tmp_path, browser) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
-        await seen.open(f"{state.gateway}/")
+        await seen.open(f"{state.gateway}/#token={local.token}")
         await seen.shows("#details .command", "agent.register")
 
         await seen.click("#act")
@@ -63,7 +63,7 @@ async def test_the_page_does_not_look_healthy_before_the_gateway_has_answered(tm
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         light = "getComputedStyle(document.querySelector('#state'), '::before').backgroundColor"
-        await seen.open(f"{gateway}/")
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.shows("#state[data-leader]:not(.bad)")
         healthy = await seen.run(light)
 
@@ -100,7 +100,7 @@ async def test_module_state_shows_large_integers_exactly_and_one_line_per_entry(
             await ada.register()
             for _ in range(2):
                 await ada.act("bank.add")
-        await seen.open(f"{state.gateway}/")
+        await seen.open(f"{state.gateway}/#token={local.token}")
         await seen.shows("#events li", "added: gold 1,152,921,504,606,846,978")
         await seen.shows("#modules dd", "1,152,921,504,606,846,978")
         await seen.shows("#modules td.number", "1,152,921,504,606,846,978")
@@ -141,7 +141,7 @@ async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: P
         (beside / "town.wasm").write_bytes(code)
         (beside / "manifest.json").write_text(json.dumps(manifest))
         state = await local.up()
-        await seen.open(f"{state.gateway}/")
+        await seen.open(f"{state.gateway}/#token={local.token}")
         await seen.shows("#modules article:has(p.soft)", "town 1.0.0")
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
@@ -201,7 +201,7 @@ async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tm
         (beside / "w").write_bytes(code)
         (beside / "manifest.json").write_text(json.dumps(manifest))
         state = await local.up()
-        await seen.open(f"{state.gateway}/")
+        await seen.open(f"{state.gateway}/#token={local.token}")
         async with connect(state.gateway, key=keys.generate(), agents=["ann", "bob"]) as agents:
             for agent in agents:
                 await agent.register()
@@ -248,6 +248,7 @@ async def test_missing_browser_features_are_explained_and_keys_fall_back_to_file
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
+        await opened(seen, f"{state.gateway}/#token={local.token}")
         for lack, token in ((OLD, "137"), (INSECURE, "https://")):
             script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=lack)
             await opened(seen, f"{state.gateway}/")
@@ -291,7 +292,7 @@ async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_fr
         ):
             await before.register(3, 4)
             await friend.register()
-            await opened(seen, f"{state.gateway}/")
+            await opened(seen, f"{state.gateway}/#token={local.token}")
             await seen.click("#act")
             await seen.put("#details input", "rosa")
             await seen.click("#join-form button")

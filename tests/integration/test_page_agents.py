@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 
 from agentworld_client import keys
+from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
 from tests.browser import Chromium, Page, page
 from tests.integration.worlds import LocalWorld, resource, run_cli, world
@@ -35,7 +36,7 @@ async def switch(seen: Page, name: str) -> None:
 async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
-        await seen.open(gateway)
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.click("#act")
         await seen.shows("#join-form small", "Safari")
         await seen.run("navigator.storage.persist = async () => (window.isPersisted = true), true")
@@ -77,7 +78,7 @@ async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: 
 
 async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) -> None:
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        await seen.open((await local.up()).gateway)
+        await seen.open(f"{(await local.up()).gateway}/#token={local.token}")
         await seen.click("#act")
         await join(seen, "ivy")
         await seen.click("#add-agent")
@@ -114,7 +115,7 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
                 await one.register(5, 5)
             (kept,) = (tmp_path / "home/agentworld/.agents").glob("aurora-*/worker-3.pem")
             (tmp_path / "other.pem").write_text("no key")
-            await seen.open(gateway)
+            await seen.open(f"{gateway}/#token={local.token}")
             await seen.click("#act")
             for file, shown in ((tmp_path / "other.pem", ["#join-form .bad", "Ed25519"]), (kept, ["#add-agent"])):
                 await seen.shows("#join-form button")
@@ -193,12 +194,12 @@ async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         gateway = (await local.up()).gateway
         by_name = gateway.replace("127.0.0.1", "localhost")
-        await seen.open(gateway)
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.click("#act")
         await join(seen, "rosa")
         await seen.shows("#add-agent")  # her key has been stored by now
 
-        await seen.open(by_name)
+        await seen.open(f"{by_name}/#token={local.token}")
         await seen.click("#act")
         await seen.shows("#import-form button")
         await seen.put("[name=address]", gateway)
@@ -216,7 +217,8 @@ async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
         await local.down()
         try:
             assert (await run_cli("up", "--detach", "--port", gateway.rpartition(":")[2], *fork)).returncode == 0
-            await seen.open(by_name)
+            token = (tmp_path / "fork" / DEFAULT_TOKEN_FILE).read_text().strip()
+            await seen.open(f"{by_name}/#token={token}")
             await seen.shows("#world", "taxed")
             await seen.click("#act", "rosa")
             await seen.click("#action-form button")

@@ -90,7 +90,7 @@ async def game(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Game]:
             await seen.open(links["player"])
             await join(seen, "maria")
             await seen.shows("#view", "cash")
-            yield Game(local=local, seen=seen, owner_url=gateway, player_url=links["player"])
+            yield Game(local=local, seen=seen, owner_url=f"{gateway}/#token={local.token}", player_url=links["player"])
             assert [problem for problem in seen.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
 
 

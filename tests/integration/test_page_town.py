@@ -100,7 +100,7 @@ async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_pa
             await submit_all(ada.client, [helper.act("agent.register", {"position": [0, 0]})], wait=True)
             await ada.register(3, 4)
             await ada.act("town.earn", gold=5)
-            await seen.open(f"{state.gateway}/")
+            await seen.open(f"{state.gateway}/#token={local.token}")
             await seen.shows(".town #agents-title span", "1")
             await seen.run(f"{{ {WRITTEN} }}")
             await map_has(seen, "ada", "pond", lacks="dev-town")
@@ -128,7 +128,7 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
         state = await local.up()
         await populate(state.gateway, 150)
-        await seen.open(f"{state.gateway}/")
+        await seen.open(f"{state.gateway}/#token={local.token}")
         await seen.shows(".town #agents-title span", "100 of 150")
         await seen.shows("#figures", "median 750")
         assert await seen.run("document.querySelector('#agents > div').offsetHeight") < 30, "a long text is cut"
@@ -163,7 +163,7 @@ async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_pat
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             people = [Agent(ada.agent.signer, world_id="aurora", actor_id=f"p{number:04}") for number in range(1001)]
             await submit_all(ada.client, [one.act("agent.register", {"position": [0, 0]}) for one in people], wait=True)
-            await seen.open(f"{gateway}/")
+            await seen.open(f"{gateway}/#token={local.token}")
             await seen.shows("#agents-title", "100 of 1,001")
             await ada.register(1, 1)
         await seen.shows("#agents > div:first-child", "ada")
@@ -188,7 +188,7 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
             )
             await far.register(1_000_000, 0)
         await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=760, deviceScaleFactor=2, mobile=True)
-        await seen.open(f"{gateway}/")
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.shows("#far", "1 ")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "p0", "p40", "p80", lacks="far")
@@ -211,7 +211,7 @@ async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register(MAX_COORDINATE, MAX_COORDINATE)
             await ada.act("object.create", object_id="ada", data={"color": "lime"})
-        await seen.open(f"{gateway}/")
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.shows("#agents > div", "ada")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "ada")
@@ -229,7 +229,7 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
         for local, count in ((taxed, 3), (free, 4)):
             state = await local.up()
             await populate(state.gateway, count)
-            await seen.open(f"{state.gateway}/")
+            await seen.open(f"{state.gateway}/#token={local.token}")
             await seen.shows("#agents > div", "p002")
             await seen.click("#compare")
             await seen.shows("#changes li:has(.added)", "agent p002")
@@ -255,7 +255,7 @@ async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_pa
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
         gateway = (await local.up()).gateway
         await populate(gateway, 3)
-        await seen.open(f"{gateway}/")
+        await seen.open(f"{gateway}/#token={local.token}")
         await seen.shows("#agents > div", "p002")
         await seen.hold()
         await seen.click("#compare")
