@@ -1,12 +1,17 @@
-"""Planted bugs for the simulator of the control plane. Each is a fault that release 0.5.0 had."""
+"""Planted bugs for the simulator of the control plane. Each is a fault that an earlier release had."""
 
 from __future__ import annotations
+
+import dataclasses
+from typing import Any
 
 import pytest
 
 from agentworld_control import observed
+from agentworld_control.access import AccessInputs, AccessPlan
+from agentworld_control.conditions import true
 from agentworld_control.membership_result import MembershipResult
-from agentworld_operator.reconcile import key_backup, membership, results, world
+from agentworld_operator.reconcile import access, key_backup, membership, results, world
 from tests.simulation.command import Simulator
 from tests.simulation.control.edits import EDITS
 from tests.simulation.control.oracles import ORACLES
@@ -19,6 +24,19 @@ async def _do_nothing(*_arguments: object) -> None:
 
 def _ignore_pending(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MembershipResult, "_known_directories", property(lambda result: [result.directory]))
+
+
+def _leave_peers_open(patch: pytest.MonkeyPatch) -> None:
+    plan_access = access.plan_access
+
+    def plan_open(inputs: AccessInputs, **options: Any) -> AccessPlan:
+        network = dataclasses.replace(inputs.spec.network, peers="Anyone")
+        return plan_access(
+            dataclasses.replace(inputs, spec=dataclasses.replace(inputs.spec, network=network)), **options
+        )
+
+    patch.setattr(access, "plan_access", plan_open)
+    patch.setattr(access, "access_conditions", lambda *_, **__: [true("AccessApplied")])
 
 
 BUGS = [
@@ -45,6 +63,7 @@ BUGS = [
         lambda p: p.setattr(world, "with_former_governance", lambda topology, _: topology),
     ),
     Bug("reopens old revocations", ("STATUS",), lambda p: p.setattr(results, "read_lacking_nodes", lambda *_: {})),
+    Bug("leaves the peer port open", ("CLOSED",), _leave_peers_open),
 ]
 
 SIMULATOR = Simulator(

@@ -13,6 +13,7 @@ import pytest
 
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.modules.build import encode_build_output
+from agentworld_core.access import AccessPolicy
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import InvalidManifest
@@ -333,6 +334,9 @@ class SimulatedCluster(SimulatedPlane):
     def has_seen(self, resource: Spec | None) -> bool:
         observed = ((resource or {}).get("status") or {}).get("observedGeneration")
         return resource is not None and observed == resource["metadata"]["generation"]
+
+    def policy_by_node(self) -> dict[str, AccessPolicy | None]:
+        return {name: node.access for name, node in self.nodes.nodes.items()}
 
     def can_commit(self) -> bool:
         return self.nodes._can_commit()

@@ -176,7 +176,7 @@ async def scale_followers(user: User, rng: random.Random) -> None:
 
 @edit(2, [SIMULATED_CLUSTER], World="gateway.tls.secretRef.name gateway.access.tokens")
 async def protect(user: User, rng: random.Random) -> None:
-    """Turn TLS or tokens on or off."""
+    """Turn TLS on or off, or replace the default token."""
     tokens = [{"name": rng.choice(["team", "audit"]), "role": "Submit"}]
     setting = rng.choice([{"tls": {"secretRef": {"name": "tls"}}}, {"access": {"tokens": tokens}}])
     _toggle(user, WORLD, user.spec, {"gateway": setting})

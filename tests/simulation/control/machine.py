@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from agentworld_core.access import AccessPolicy
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Directory
 from agentworld_supervisor.desired import merge_manifests
@@ -135,6 +137,11 @@ class SimulatedMachine(SimulatedPlane):
     def revoked_by_node(self) -> dict[str, Collection[str]]:
         running = [name for name in self.machine.fleet.validators if self.machine.fleet.process(name)]
         return {name: self._nodes.revoked.get(name, {}) for name in running if name not in self.away}
+
+    def policy_by_node(self) -> dict[str, AccessPolicy | None]:
+        # The fake processes enforce the file as soon as it is written.
+        policy = AccessPolicy.from_dict(json.loads(self.machine.home.access_file.read_text()))
+        return dict.fromkeys(self.machine.fleet.validators, policy)
 
     def is_done(self) -> bool:
         return self._state.get("settled", False)

@@ -6,6 +6,7 @@ import itertools
 from collections import Counter
 from collections.abc import Collection, Iterator
 
+from agentworld_core.access import Role
 from agentworld_core.membership.directory import is_quorum, trusted_key_ids
 from agentworld_core.messages import Directory
 from tests.simulation.control.plane import SimulatedPlane
@@ -17,6 +18,7 @@ ORACLES = {
     "REPLACED": "nothing that was revoked or replaced is trusted again, unless the user supplies it again",
     "KEPT": "what a user has set survives the deletion of a generated resource, an adoption and a restore",
     "STATUS": "a status that claims the current generation is true of it, and so is an event",
+    "CLOSED": "a World that is done admits no client without a token and no unlisted peer, unless it was opened",
     "CONVERGES": "when the edits stop, the World converges, or names a remedy after which it does",
     "TIDY": "no object leaks, and a quiet World causes no write and no event",
     "ERROR": "no reconcile raises an unexpected exception",
@@ -50,6 +52,7 @@ class Oracles:
             if self.claims_to_be_done():
                 self._check_members()
                 self._check_governance()
+                self._check_closed()
 
     def check_at_rest(self) -> None:
         """Check the World after it has converged."""
@@ -132,6 +135,19 @@ class Oracles:
         fault_model = self.user.spec.get("consensus", {}).get("faultModel", "Byzantine")
         require(directory.fault_model == fault_model, "STATUS", f"the World is done with {directory.fault_model}")
         require(not self.plane.successors(), "STATUS", "the World is done, but the nodes hold another directory")
+
+    def _check_closed(self) -> None:
+        """Compare the nodes' policies with the manifest as the user wrote it, without the defaults of the parser."""
+        network = self.user.spec.get("network", {})
+        anonymous = Role(self.user.spec.get("gateway", {}).get("access", {}).get("anonymous", "None"))
+        for name, policy in self.plane.policy_by_node().items():
+            require(policy is not None and policy.clients is not None, "CLOSED", f"{name} admits every client")
+            role = policy.clients.anonymous
+            require(Role(role) == anonymous, "CLOSED", f"{name} gives clients without a token the role {role}")
+            if network.get("peers") != "Anyone":
+                require(policy.peers == "Members", "CLOSED", f"{name} admits every peer")
+                unlisted = missing_from(policy.allowed_peers, network.get("allowedPeers", ()))
+                require(not unlisted, "CLOSED", f"{name} admits the unlisted peers {unlisted}")
 
     def _check_governance(self) -> None:
         directory, governance = self.plane.chain[-1], self.user.spec.get("governance", {})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 from collections.abc import Callable, Collection, Sequence
 
+from agentworld_core.access import AccessPolicy
 from agentworld_core.messages import Directory
 from tests.simulation.control.user import ControlPlane, Spec
 from tests.simulation.kernel import Violation
@@ -43,6 +44,10 @@ class SimulatedPlane(ControlPlane):
     @abc.abstractmethod
     def revoked_by_node(self) -> dict[str, Collection[str]]:
         """Return the revoked key IDs of each running node."""
+
+    @abc.abstractmethod
+    def policy_by_node(self) -> dict[str, AccessPolicy | None]:
+        """Return the access policy that each running node enforces, or None for a node without one."""
 
     @abc.abstractmethod
     def can_commit(self) -> bool:

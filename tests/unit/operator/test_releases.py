@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from agentworld_operator.reconcile.releases import is_supported
+from tests.unit.operator import test_access_upgrade
 from tests.unit.operator.harness import Harness, running
 
 REQUIRED = "HibernationRequired"
@@ -92,12 +93,14 @@ async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version
     assert (harness.world["genesisHash"], harness.world["head"]["height"]) == (before["genesisHash"], 5)
 
 
-async def test_a_protected_world_is_recognized_on_its_internal_port() -> None:
-    harness = await upgraded("0.5.0", network={"peers": "Members"})
+async def test_an_open_world_is_recognized_on_its_client_port_and_wakes_up_closed() -> None:
+    harness = await test_access_upgrade.upgraded()
+    harness.nodes.releases = {OLD: "0.5.0"}
     await harness.settle()
     assert (images(harness), harness.condition("World", "aurora", "Degraded")) == ({OLD}, ("True", REQUIRED))
     await hibernate_and_wake(harness)
-    assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
+    assert images(harness) == {NEW}
+    test_access_upgrade.assert_closed(harness)
 
 
 async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
