@@ -11,6 +11,7 @@ spec:
     addresses: [world.uni-a.example:4001]  # public address of uni-a-0; defaults to the load balancer's address
     service:
       type: LoadBalancer
-    # After the world has been bootstrapped, copy these fields from its invitation:
+    # Once a party has bootstrapped the world with your card, or has submitted its admission, copy these fields
+    # from the output of `agentworld invite`:
     # genesisHash: …
     # peers: [world.uni-b.example:4001]

@@ -73,6 +73,10 @@ class SharedWorld:
     def does(self, host: Host, *words: object) -> dict:
         return asyncio.run(host.does(*words))
 
+    def cluster_gateway(self) -> tuple[str, ...]:
+        """Return the options with which a host's command reaches the World's gateway."""
+        return "--gateway", f"{self.own.gateway_url()}/#token={self.own.token()}"
+
     def wait_status(self, what: str, check: Callable[[dict], object]) -> None:
         """Wait until ``check`` accepts the World's status."""
         self.own.wait(what, lambda: bool(check(self.own.status)), pause=1)
@@ -113,7 +117,7 @@ class SharedWorld:
             await host.registers(agent, *where)
 
         async def everywhere() -> None:
-            await asyncio.gather(*map(register, hosts), register(hosts[0], "--gateway", self.own.gateway_url()))
+            await asyncio.gather(*map(register, hosts), register(hosts[0], *self.cluster_gateway()))
 
         asyncio.run(everywhere())
 
@@ -150,7 +154,6 @@ class SharedWorld:
 
     def verify(self, *hosts: Host) -> None:
         """Replay the world at these hosts and at the cluster, and check that each has every acknowledged action."""
-        url = self.own.gateway_url()
 
         async def at(host: Host, *where: str) -> None:
             async def has_all() -> bool:
@@ -161,7 +164,7 @@ class SharedWorld:
             await host.does("verify", "--replay", *where, "--genesis-hash", self.invitation["genesis_hash"])
 
         async def everywhere() -> None:
-            await asyncio.gather(*map(at, hosts), at(hosts[0], "--gateway", url))
+            await asyncio.gather(*map(at, hosts), at(hosts[0], *self.cluster_gateway()))
 
         asyncio.run(everywhere())
 
@@ -208,7 +211,7 @@ def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal
     shared.wait_all_vote(4)
     assert [row["name"] for row in shared.own.status["parties"]] == ["ada", "bo", "di", NAME]
     shared.act(ada)
-    shared.verify(*shared.hosts)
+    shared.verify(ada, bo, di)
     assert shared.own.pod_identities() == pods
 
 

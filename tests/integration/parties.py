@@ -14,7 +14,8 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -133,6 +134,14 @@ class Host:
         """Wait until all nodes of this host have the blocks that the gateway of `other` has now."""
         height = (await other.does("status"))["head"]["height"]
         await self.when(lambda state: all(node["height"] >= height for node in state["nodes"]), f"block {height}")
+
+    async def wait_until_refused(self) -> None:
+        """Wait until the status says that all other parties refuse this one."""
+
+        async def is_refused() -> bool:
+            return "refused by its peers" in " ".join((await self.tries("status")).stdout.split())
+
+        await until(is_refused, f"{self.name} is refused", pause=PAUSE_SECONDS)
 
     async def signs(self, reason: str) -> None:
         """Wait for a document that needs signatures, and sign it with the command that the status suggests."""
@@ -267,7 +276,8 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
     await bo.when(lambda state: "governance prepare remove cy" in "".join(state["problems"]), "the proof is told")
     await world.decide(["remove", "cy"], "remove cy", bo, di, eve)
     await ada.when(lambda state: state["members"] == 4 and not state["problems"], "the cheat is out")
-    await cy.does("up", "--detach")
+    await cy.tries("up", "--detach")
+    await cy.wait_until_refused()
     say("one has voted twice, and is thrown out")
 
     for host in (ada, bo, di, eve):
@@ -278,12 +288,12 @@ async def run_five_parties(world: World, away_seconds: float) -> None:
     say("each has stopped and started while the world went on")
 
     pinned = (await ada.does("invite"))["genesis_hash"]
-    for host in world.hosts:
+    for host in (ada, bo, di, eve):
         await host.catches_up_with(ada)
         await host.does("verify", "--replay", "--genesis-hash", pinned)
         events = await host.prints("events", "agent.registered", "-o", "json")
         assert [json.loads(line)["agent_id"] for line in events.splitlines()] == world.agents
-    say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
+    say(f"the members replay it, with all {len(world.agents)} actions that were acknowledged")
 
 
 async def start_copy(original: Host, spare: Host) -> None:
@@ -336,17 +346,23 @@ async def run_two_parties(folder: Path, *, with_recovery: bool) -> None:
     say("two friends have a world")
 
 
-def main(folder: Path, away_seconds: float) -> None:
-    open_network()
+@contextmanager
+def print_logs_on_failure(folder: Path) -> Iterator[None]:
     try:
-        asyncio.run(run_two_parties(folder, with_recovery=away_seconds > 0))
-        asyncio.run(run_five_parties(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
+        yield
     except BaseException:
         for log in sorted(
             (*folder.glob("*/agentworld/*/supervisor.log"), *folder.glob("*/agentworld/*/nodes/*-0/log"))
         ):
             print(f"\n=== {log}\n{log.read_text()[-2000:]}")
         raise
+
+
+def main(folder: Path, away_seconds: float) -> None:
+    open_network()
+    with print_logs_on_failure(folder):
+        asyncio.run(run_two_parties(folder, with_recovery=away_seconds > 0))
+        asyncio.run(run_five_parties(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
 
 
 if __name__ == "__main__":

@@ -3,9 +3,9 @@
 In a shared world, several parties hold governance keys. A party submits a draft to its own node, and the other parties
 read it from theirs, add their signatures and submit it again. Each node merges the signatures of all copies.
 
-A draft has no effect, and is held only in memory. It is forgotten after a minute, so the party that wants it signed
-keeps resubmitting it. To prevent flooding, a draft needs a valid signature of a governance key, and each key has its
-own quota.
+A draft is held only in memory. Its only effect is that the validators which it would add may connect, so that they can
+catch up. It is forgotten after a minute, so the party that wants it signed keeps resubmitting it. To prevent flooding,
+a draft needs a valid signature of a governance key, and each key has its own quota.
 """
 
 from __future__ import annotations
@@ -92,6 +92,10 @@ class DraftExchange:
         """Return the governance documents that are collecting signatures, in arrival order, each with its encoding."""
         self._prune()
         return [(entry.document, entry.data) for entry in self._entries.values()]
+
+    def directories(self) -> list[Directory]:
+        """Return the membership directories that are collecting signatures."""
+        return [document for document, _ in self.drafts() if isinstance(document, Directory)]
 
     async def offer(self, document: Directory | Revocation) -> Directory | Revocation:
         """Store a partially signed document, gossip it, and return it with all signatures that this node knows.
