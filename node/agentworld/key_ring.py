@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 
 from agentworld_client.identity.key_rings import MemoryKeys
 from agentworld_core.errors import Unsupported
+from agentworld_core.hashing import digest
+from agentworld_core.ledger.fork_state import agent_keys_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, read_registration
 from agentworld_core.world.tree import Tree
 
 NextKey = Callable[[bytes], Ed25519Signer]
 """A function that derives the successor of a public key."""
+
+
+@functools.lru_cache(maxsize=16_384)
+def derive_signer(seed: str, purpose: str) -> Ed25519Signer:
+    """Derive a key, which costs as much as several fast actions. Programs ask for the same agents at every step."""
+    return Ed25519Signer(digest(f"agentworld/{seed}/{purpose}".encode()))
+
+
+def derive_next_key(seed: str, public_key: bytes) -> Ed25519Signer:
+    """Derive the successor of a public key."""
+    return derive_signer(seed, f"next-key/{public_key.hex()}")
 
 
 class DerivedKeys(MemoryKeys):
@@ -38,3 +52,14 @@ def find_derived_key(tree: Tree, agent_id: str, *, first: Ed25519Signer, next_ke
         if registration and key.public_key == registration.public_key:
             return key
     return first
+
+
+def agents_with_keys_of_seed(tree: Tree, seed: str) -> set[str]:
+    """Return the agents whose current key follows from a seed and their id."""
+    next_key = functools.partial(derive_next_key, seed)
+    agents = set()
+    for agent_id, public_key in agent_keys_of(tree).items():
+        first = derive_signer(seed, f"agent/{agent_id}")
+        if find_derived_key(tree, agent_id, first=first, next_key=next_key).public_key == public_key:
+            agents.add(agent_id)
+    return agents

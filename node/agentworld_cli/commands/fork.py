@@ -28,6 +28,7 @@ from agentworld_cli.output import print_pairs
 from agentworld_cli.progress import catch_up, progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_cli.verification import new_sandbox
+from agentworld_client import keys
 from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
@@ -37,7 +38,7 @@ from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.chain import ChainState
-from agentworld_core.ledger.fork_state import export_fork_state
+from agentworld_core.ledger.fork_state import export_fork_state, with_agent_keys
 from agentworld_core.ledger.solo import is_solo
 from agentworld_core.messages import genesis_module
 from agentworld_core.planning.topology import NEW_WORLD
@@ -102,6 +103,7 @@ async def fork(
     objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
     verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them. If the
     original is an in-process world with its default limits, the fork gets the default limits of a world on nodes.
+    Agent keys that follow from the seed of an in-process world are discarded.
 
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
 
@@ -134,6 +136,8 @@ async def fork(
             with progress_bar("reading the journals") as advance:
                 chain = await chain_at(world_source, genesis, height, progress=advance)
         initial_state = export_fork_state(chain)
+        if exposed_agents := _agents_with_guessable_keys(chain):
+            initial_state = with_agent_keys(initial_state, dict.fromkeys(exposed_agents, keys.generate().public_key))
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
         new_modules = [(manifest, code) for manifest, code in versions if manifest is not None]
         check_fork(chain.tree, [genesis_module(manifest, code) for manifest, code in new_modules])
@@ -144,7 +148,20 @@ async def fork(
         reading = minimal_manifests(name, genesis=spec | limits | options)
         write_fork(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
     lowered = {field: limit for field, limit in limits.items() if field not in options}
-    return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules], lowered, warning=warning)
+    manifests = [manifest for manifest, _ in new_modules]
+    return _fork_answer(name, world_dir, chain, manifests, lowered, keyless=len(exposed_agents), warning=warning)
+
+
+def _agents_with_guessable_keys(chain: ChainState) -> set[str]:
+    """Return the agents of an in-process world whose keys follow from its published seed or from the default seed.
+
+    Any player of the fork could compute these keys, and then act as the agents and read their views.
+    """
+    if not is_solo(chain):
+        return set()
+    from agentworld.key_ring import agents_with_keys_of_seed
+
+    return set().union(*(agents_with_keys_of_seed(chain.tree, seed) for seed in {chain.parameters.random_seed, ""}))
 
 
 def _limits_for_nodes(chain: ChainState) -> dict[str, int]:
@@ -185,6 +202,7 @@ def _fork_answer(
     new_manifests: list[dict[str, Value]],
     lowered: dict[str, int],
     *,
+    keyless: int,
     warning: dict[str, str],
 ) -> Answer:
     """Return the command's result: the fork's origin, its modules, its ``lowered`` limits, and how to start it."""
@@ -206,6 +224,9 @@ def _fork_answer(
             pairs.append(("new rules", ", ".join(modules)))
             if old_names:
                 pairs.append(("kept rules", f"{old_names} (a file replaces only the module with the same name)"))
+        if keyless:
+            text = f"{keyless} discarded, because they follow from the seed; to act as such an agent, apply an AgentKey"
+            pairs.append(("agent keys", text))
         pairs += _describe_limits(lowered, fuel_limit_of(chain.tree))
         pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Fork created", pairs)
@@ -224,6 +245,7 @@ def _fork_answer(
         },
         "modules": modules,
         "lowered_limits": lowered,
+        "discarded_agent_keys": keyless,
         "data": str(world_dir),
     }
     return Answer(document | warning, print_text)

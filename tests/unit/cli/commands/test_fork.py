@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from pathlib import Path
@@ -14,8 +15,9 @@ from typer.testing import CliRunner, Result
 from agentworld.world import World
 from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
 from agentworld_cli.commands import fork
+from agentworld_client.keys import generate
 from agentworld_core.codec import decode
-from agentworld_core.ledger.fork_state import FirstState
+from agentworld_core.ledger.fork_state import FirstState, agent_keys_of, import_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
 from agentworld_core.planning.topology import world_parameters
 from agentworld_supervisor.manifests import read_manifests
@@ -68,7 +70,7 @@ def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: P
     assert (found["origin"]["world_id"], found["origin"]["height"], found["modules"]) == ("aurora", 2, ["lake 1.0.0"])
     (state,) = (folder / "origin").glob("*.state")
     first = decode(FirstState, state.read_bytes(), limit=GENESIS_LIMIT)
-    assert (first.height, first.state_root) == (2, found["origin"]["state_root"])
+    assert (first.height, first.genesis_hash) == (2, found["origin"]["genesis_hash"])
     (world, _) = WorldDir(folder).manifests()
     assert (world["metadata"]["name"], world["spec"]["genesis"]["beat"]) == ("test", "0s")
     assert Supervisor(folder, port=0).preview(()).outcomes == ()
@@ -129,6 +131,26 @@ def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
     assert (parameters.fuel_limit or fuel_limit, parameters.max_state_bytes) == (expected, 128 * 2**20)
     assert ("--fuel-limit" in result.stdout) == (expected == 10**7)
     assert "state limit" in result.stdout
+
+
+@pytest.mark.parametrize("seed", ["", 7])
+def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp_path: Path, seed: str | int) -> None:
+    world = World(seed=seed)
+
+    async def play() -> None:
+        async with world.connect(agents=["ada", "bob"]) as (ada, bob), world.connect(agent="cy", key=generate()) as cy:
+            for agent in (ada, bob, cy):
+                await agent.register()
+            await bob.rekey()
+
+    asyncio.run(play())
+    world.export(tmp_path / "run.tar")
+    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test")
+    (file,) = (tmp_path / "test" / "origin").glob("*.state")
+    before = agent_keys_of(world._chain.state.tree)
+    after = agent_keys_of(import_fork_state(decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)))
+    assert {agent: after[agent] == key for agent, key in before.items()} == {"ada": False, "bob": False, "cy": True}
+    assert "2 discarded" in result.stdout
 
 
 def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
