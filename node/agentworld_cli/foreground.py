@@ -87,7 +87,7 @@ async def _run(
     configure_logging(log_level)
     check_interpreter()
     settings = _read_config_with_roles(path, roles)
-    _refuse_copy(path)
+    _check_manual_start(path, access_path)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
     from agentworld_client.keys import load
     from agentworld_core.world.modules.sandbox import THREAD_STACK_BYTES
@@ -153,13 +153,24 @@ def _read_config_with_roles(path: Path, roles: str | None) -> NodeConfig:
     return NodeConfig.from_dict(config.to_dict() | {"roles": [role.strip() for role in roles.split(",")]})
 
 
-def _refuse_copy(config: Path) -> None:
-    """Raise InvalidField if the user starts a node of a copied world directory without a supervisor."""
+def _check_manual_start(config: Path, access_path: Path | None) -> None:
+    """Raise InvalidField if the user starts a node of a local world by hand, from a copy or without its access file."""
     node_dir = config.resolve().parent
-    if node_dir.parent.name == "nodes" and PARENT_VARIABLE not in os.environ:
-        from agentworld_supervisor.instance import check_claimed  # It would stay in the memory of every node.
+    if node_dir.parent.name != "nodes" or PARENT_VARIABLE in os.environ:
+        return
+    # These modules would stay in the memory of every node.
+    from agentworld_core.access import ACCESS_FILE
+    from agentworld_supervisor.endpoints import ACCESS_DIR
+    from agentworld_supervisor.instance import check_claimed
 
-        check_claimed(node_dir)
+    check_claimed(node_dir)
+    world_access = node_dir.parents[1] / ACCESS_DIR / ACCESS_FILE
+    if access_path is None and world_access.exists():
+        raise InvalidField(
+            "is required for a node of this world, which would otherwise serve every client and peer",
+            field="--access-file",
+            remedy=f"start the world with `agentworld up`, or pass {world_access}",
+        )
 
 
 def tune_garbage_collector() -> None:

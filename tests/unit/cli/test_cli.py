@@ -679,6 +679,16 @@ class TestMisbehavingGateways:
 
 
 class TestNodeCommand:
+    def test_a_node_of_a_local_world_does_not_start_without_its_access_file(
+        self, material: Material, tmp_path: Path
+    ) -> None:
+        config, access = tmp_path / "world/nodes/v0/config.json", tmp_path / "world/access/access.json"
+        for file in (config, access):
+            file.parent.mkdir(parents=True)
+            file.write_text(json.dumps(material.config("v0").to_dict()))
+        result = invoke("node", "--config", config)
+        assert (result.exit_code, "--access-file: is required" in result.stderr) == (FAILED, True), result.stderr
+
     def test_invalid_configuration_exits_with_1(
         self, material: Material, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
