@@ -125,12 +125,9 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
-async def test_protected_party_fetches_the_genesis_with_the_identity_of_its_first_validator() -> None:
+async def test_party_fetches_the_genesis_with_the_identity_of_its_first_validator() -> None:
     harness = await with_card()
     harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["ada.example:4100"]})
-    await harness.settle()
-    assert [volume["name"] for volume in harness.kube.read("Pod", FETCHER)["spec"]["volumes"]] == ["tmp"]
-    harness.apply("World", "aurora", network={"peers": "Members"})
     await harness.settle()
     spec = harness.kube.read("Pod", FETCHER)["spec"]
     (container,) = spec["containers"]
@@ -274,7 +271,7 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     assert config(harness, "aurora-0.json")["lease"]["kind"] == "none"
     assert [harness.kube.names(kind) for kind in ("Lease", "Role", "RoleBinding")] == [[], [], []]
     assert open_ports(harness, "aurora-validators", "ingress") == [4001]
-    assert open_ports(harness, "aurora-gateway", "ingress") == [8080]
+    assert open_ports(harness, "aurora-gateway", "ingress") == []
     for policy in ("aurora-validators", "aurora-gateway"):
         assert open_ports(harness, policy, "egress") == [4100, 4200]
         assert ports_to_other_worlds(harness, policy) == [4001, "p2p"], "a NodePort is translated to the peer port"
@@ -282,6 +279,16 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     await harness.settle()
     assert harness.kube.names("Lease") == ["aurora-sequencer"]
     assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
+
+
+@pytest.mark.slow
+async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
+    harness = await founder()
+    assert "passes" not in config(harness, "settings.json")
+    harness.apply("World", "aurora", validators={"replicas": 2}, join={"addresses": [ADDRESS, "b.example:2"]})
+    await harness.settle()
+    (added,) = [row["peer_id"] for row in config(harness, "peers.json") if row.get("node_id") == "aurora-1"]
+    assert [*config(harness, "settings.json")["passes"]] == [added]
 
 
 async def test_new_address_of_another_party_is_signed_and_used_without_a_restart() -> None:
