@@ -173,7 +173,9 @@ class Observer:
     Its ``url`` is a link with the observer's token. It serves the same read API and events as any other node.
     """
 
-    def __init__(self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None], *, token: str):
+    def __init__(
+        self, node: Node, origin: Origin, server: web.AppRunner, running: asyncio.Task[None], *, token: str = ""
+    ):
         self.node = node
         self.url = build_link(node, token)
         self._origin = origin

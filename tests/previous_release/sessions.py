@@ -293,7 +293,7 @@ SESSIONS = {
         prepare("agentworld init; agentworld up --detach; agentworld keys generate bob.pem\n"
             "agentworld submit --key bob.pem --agent bob agent.register 'position=[1, 1]'\n"
             "agentworld submit --agent ada message.send to=bob body=hello\n"
-            f"curl --silent http://127.0.0.1:8080/v1/status | {read_field('genesis_hash')} > genesis"),
+            f"agentworld status -o json | {read_field('genesis_hash')} > genesis"),
         http_api.shell(1, CURL, shows="agent/ada"),
         http_api.shell(4, CURL | {"to=100": "to=2"}, shows="agent.registered"),
         Page("docs/reference/protocol-versions.md").shell(1, CURL, shows='"number"'),
