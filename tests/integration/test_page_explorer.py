@@ -148,7 +148,7 @@ async def check_search(seen: Page, url: str, action_id: str) -> None:
     await search(seen, f'"{action_id[:8]}…"', action_id)
     await seen.shows("#details .changes", "zoe", "74")
 
-    await seen.open(f"{url}&2&row=exchange/accounts/zoe")
+    await seen.open(url.replace("#", "#2&row=exchange/accounts/zoe&"))
     await seen.shows("#details", "balance −74")
     await seen.shows("#events li:only-child", "balance −74")
     await seen.click("#live")
