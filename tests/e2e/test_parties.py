@@ -92,7 +92,9 @@ class SharedWorld:
         """Found the world from the cards of the World and three hosts, then pin the genesis hash in the World."""
         ada, *others = founders = self.hosts[:3]
         join = {"addresses": [f"{self.node_ip}:{NODE_PORT}"], "service": {"type": "NodePort"}}
-        self.namespace.apply(world(NAME, worldId="shared", join=join))
+        # The hosts are also clients of the World's gateway, which by default admits only its own namespace.
+        clients = [{"ipBlock": {"cidr": f"{self.node_ip.rpartition('.')[0]}.0/24"}}]
+        self.namespace.apply(world(NAME, worldId="shared", join=join, gateway={"networkPolicyPeers": clients}))
         self.wait_status("a card", lambda now: "card" in now)
 
         async def meet() -> None:
