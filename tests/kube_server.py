@@ -25,9 +25,10 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import peer_id_of
 from agentworld_core.messages import Directory, Revocation
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.access_file import AccessFile
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KINDS, Query
-from agentworld_operator.plan.files import HTTP_PORT
 from tests.unit.operator.fake_kube import FakeKube, matches
 from tests.unit.operator.fake_nodes import FakeNodes, read_key
 
@@ -186,8 +187,12 @@ def network(number: int = 0) -> str:
     return f"127.{1 + os.getpid() % 254}.{number}"
 
 
+def _identity_of(pem: bytes) -> Ed25519Signer:
+    return read_key(pem) if pem else _FOLLOWER_IDENTITY
+
+
 class NodeServer:
-    """Serves the HTTP API of the fake nodes of several worlds, each node at its pod's address."""
+    """Serves the internal ports of the fake nodes of several worlds, each node at its pod's address."""
 
     def __init__(self, worlds: list[FakeNodes]):
         self.worlds = worlds
@@ -213,7 +218,9 @@ class NodeServer:
             nodes.step()
             for node in nodes.nodes.values():
                 if node.address not in self._served:
-                    await web.TCPSite(self._runner, node.address, HTTP_PORT).start()
+                    port = int(node.internal_port)
+                    access = AccessFile(node.access, internal_port=port, identity=_identity_of(node.identity))
+                    await web.TCPSite(self._runner, node.address, port, ssl_context=access.internal_context).start()
                     self._served.add(node.address)
 
     @asynccontextmanager
@@ -246,7 +253,7 @@ class NodeServer:
         if not nonce:
             return status
         pem = next((node.identity for node in nodes.nodes.values() if node.address == host.partition(":")[0]), b"")
-        identity = read_key(pem) if pem else _FOLLOWER_IDENTITY
+        identity = _identity_of(pem)
         return sign_status({**status, "peer_id": peer_id_of(identity.public_key)}, nonce, identity)
 
     async def _answer(self, request: web.Request) -> web.Response:

@@ -256,7 +256,7 @@ def test_service_policy_and_ingress_follow_the_exposure_fields(aurora: Namespace
     operator.wait_until(lambda: not gateway("Ingress"), "the deletion of the Ingress")
     assert gateway("Service")["type"] == "ClusterIP"
     assert not service.keys() & gateway("Service").keys()
-    assert "from" not in gateway("NetworkPolicy")["ingress"][1]
+    assert gateway("NetworkPolicy")["ingress"][1]["from"][-1] == {"podSelector": {}}
 
 
 def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(aurora: Namespace, operator: Operator) -> None:
@@ -363,9 +363,11 @@ async def test_a_service_account_token_names_one_agent(aurora: Namespace, operat
 
     issuer, accounts = "https://tests", f"system:serviceaccount:{aurora.name}"
     players = {"issuer": issuer, "audience": "aurora", "claims": {"sub": f"{accounts}:player-*"}}
-    spec = {"gateway": {"access": {"players": players}}, "network": {"peers": "Members"}}
+    spec = {"gateway": {"access": {"players": players}}}
     aurora.request("PATCH", "World", "aurora", {"spec": spec}, content=MERGE_PATCH)
-    operator.wait_until(lambda: "aurora-access" in aurora.objects("Secret"), "the access policy")
+    operator.wait_until(
+        lambda: bool(getattr(read_policy("aurora", aurora.objects("Secret")), "players", None)), "the players' policy"
+    )
     policy = read_policy("aurora", aurora.objects("Secret"))
     assert policy is not None
     assert policy.players is not None
