@@ -107,6 +107,7 @@ CASES = {
 HARMLESS = (
     "Cannot overwrite attribute",  # Python's own wording, about a class
     "cannot delete field",
+    "failed to delete the tokens and keys",
     "the bucket refuses to overwrite",
     "would overwrite a file with other content",  # a refusal
     "the new migrations would delete",  # a finding of `debug`, which changes nothing

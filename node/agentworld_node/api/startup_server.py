@@ -40,7 +40,7 @@ _ITERATIONS_TO_SET_UP = 8
 class StartupServer:
     """Serves the node's HTTP port during startup: the node is alive but not ready, with its progress as the reason.
 
-    A protected node (one with ``access``) serves only its internal port, because this server has no guard.
+    A node with ``access`` serves only its internal port, because this server has no guard.
     """
 
     def __init__(self, config: NodeConfig, progress: StartupProgress, access: AccessFile | None = None):

@@ -2687,7 +2687,8 @@ spec:
                   networkPolicyPeers:
                     description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
                       controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
-                      an empty list admits only them. If omitted, every client is admitted. Requires spec.network.networkPolicy.
+                      an empty list admits only them. If omitted, the World's namespace is admitted, or every client if a
+                      NodePort, a LoadBalancer, ingress or httpRoute exposes these pods. Requires spec.network.networkPolicy.
                       See `kubectl explain networkpolicy.spec.ingress.from`.
                     type: array
                     maxItems: 32
@@ -2782,9 +2783,9 @@ spec:
                           and podSelector'
                   rateLimit:
                     description: Limit on the rate at which one client may submit actions to one node. A client is an agent
-                      with a player token, another token, or an address without a token. Each action in a request counts,
-                      and for the role Player once for each started KiB. The default is 10 per second with a burst of 256
-                      for agents, and no limit for other clients.
+                      with a player token, another token, or an address with the token default or none. Each action in a request
+                      counts, and for the role Player once for each started KiB. The default is 10 per second with a burst
+                      of 256 for agents, and no limit for other clients.
                     type: object
                     required: [requestsPerSecond]
                     properties:
@@ -4661,11 +4662,6 @@ spec:
                 enum: [Retain, Delete]
                 default: Retain
             x-kubernetes-validations:
-            - rule: self.network.port != 8081 || !(has(self.gateway.tls) || has(self.gateway.access) || (has(self.network.peers)
-                && self.network.peers == 'Members'))
-              message: 'port 8081 is the internal port of a World with TLS, tokens or a closed peer network: use another port,
-                such as 4001'
-              fieldPath: .network.port
             - rule: '!has(self.gateway.access) || !has(self.network.peers) || self.network.peers == ''Members'' || (self.gateway.access.anonymous
                 != ''Player'' && !has(self.gateway.access.players) && !(has(self.gateway.access.tokens) && self.gateway.access.tokens.exists(t,
                 t.role == ''Player'')))'
@@ -4683,8 +4679,8 @@ spec:
                 format: int64
               conditions:
                 description: 'Current conditions of the World: Ready, Initialized, Progressing, Degraded, QuorumAvailable,
-                  Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
-                  If they apply, there are also AccessApplied, CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing
+                  Moving, DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant, FieldsEffective
+                  and AccessApplied. If they apply, there are also CertificateValid, ExposedUnprotected, LimitsApplied, RulesFailing
                   and SecretsExposed. See `kubectl explain validator.status.conditions`.'
                 type: array
                 maxItems: 32
@@ -5148,8 +5144,7 @@ spec:
                   gateway:
                     type: string
               access:
-                description: 'Tokens, certificate and peer setting that the nodes were given. Not set unless the World sets
-                  spec.gateway.tls, spec.gateway.access or spec.network.peers: Members.'
+                description: Tokens, certificate and peer setting that the nodes were given.
                 type: object
                 properties:
                   anonymous:
