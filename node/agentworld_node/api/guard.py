@@ -139,6 +139,8 @@ class Guard:
             return ""
         if self._access is not None and self._access.internal_port is None:
             return "The token is in the link that `agentworld observe`, `agentworld show` or `World.show` has printed"
+        if self._access is not None and self._access.internal_port is None:  # the node has no control plane
+            return "The token is at the end of the link that `show` or `observe` has printed"
         accepted = {grant.name for grant in clients.tokens}
         return describe_token_places(
             self._settings.content, attempt.required, accepted=accepted, is_remote=is_proxied(request)
