@@ -54,6 +54,9 @@ MIGRATION = f"""from agentworld import *
 @migration("convert")
 def convert(state):
     state["{SECRET}!"] += 1
+@view
+def see(state, agent):
+    return None
 """
 
 
