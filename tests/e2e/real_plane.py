@@ -15,16 +15,18 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.access.credentials import find_credentials
+from agentworld_client.access.credentials import Credentials, find_credentials, register_credentials
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.nodes.status import NodeStatus
+from agentworld_core.access import AccessPolicy
 from agentworld_core.manifests.resources import API_VERSION, parse_manifest
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.edits import edited_fields
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.resources.objects import data_of
@@ -88,8 +90,10 @@ class RealCluster(ControlPlane):
     def url(self) -> str:
         """The URL for clients. Reading it gives them the current token, which changes when the World is recreated."""
         url = self.namespace.service_url("clients")
-        with suppress(CommandFailed):  # the World is deleted, with the Secret of its token
+        try:
             self.world.with_token(url)
+        except CommandFailed:  # the World is deleted, or an edit has opened it and removed the token
+            register_credentials(url, Credentials())
         return url
 
     # The user's access
@@ -241,6 +245,15 @@ class RealCluster(ControlPlane):
 
     def revoked_by_node(self) -> dict[str, Collection[str]]:
         return {name: node.get("revocations", {}).get("key_ids", []) for name, node in self.world.nodes().items()}
+
+    def policy_by_node(self) -> dict[str, AccessPolicy | None]:
+        """Return the stored policy for each validator that reports its revision, and None for any other."""
+        policy = read_policy(NAME, self.resources("Secret"))
+        statuses = {name: NodeStatus.from_json(node) for name, node in self.world.nodes().items() if node}
+        return {
+            name: policy if policy and status.access_revision == policy.revision else None
+            for name, status in statuses.items()
+        }
 
     def is_done(self) -> bool:
         return all(self.condition(WORLD, kind).get("status") == "False" for kind in ("Reconciling", "Stalled"))
