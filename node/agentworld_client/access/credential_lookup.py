@@ -331,7 +331,9 @@ def _tokens_in(file: CredentialFile) -> Iterator[str]:
 @functools.lru_cache(maxsize=1024)  # the cache limits the warning to one per address
 def _warn_if_unencrypted(url: str) -> None:
     parts = urlsplit(url)
-    if parts.scheme == "http" and not _is_loopback(parts.hostname or ""):
+    host = parts.hostname or ""
+    # The Secret of a token names the gateways' Service, whose traffic does not leave the cluster.
+    if parts.scheme == "http" and not _is_loopback(host) and not host.endswith((".svc", ".svc.cluster.local")):
         log.warning(
             "the token is sent to %s without encryption; set spec.gateway.tls in the World, and use https://",
             without_credentials(url),

@@ -176,6 +176,7 @@ def test_a_token_without_encryption_causes_one_warning(caplog: pytest.LogCapture
     for url in ("http://localhost:1", "http://[::1]:1", URL, "http://warned.example", "http://warned.example"):
         chosen(url, token=NEW)
     chosen("http://anonymous.example")
+    chosen("http://aurora-gateway.default.svc:8080", token=NEW)
     (message,) = caplog.messages
     assert "http://warned.example without encryption" in message
 
