@@ -227,6 +227,7 @@ async def test_the_parties_of_a_shared_world_are_closed_also_before_it_is_founde
             link = await ada.prints(LINK)
             await store_secret(await bo.prints(LINK))
             await assert_closed(link, ada, bo)
+            assert invitation not in await asyncio.to_thread(Path(f"/proc/{bo.process.pid}/cmdline").read_text)
 
 
 async def test_the_servers_of_an_in_process_world_are_closed() -> None:

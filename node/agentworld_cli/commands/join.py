@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
+from pathlib import Path
 from typing import Annotated, cast
 
 import typer
@@ -29,6 +31,7 @@ from agentworld_supervisor.genesis_replacement import set_aside_genesis_data
 from agentworld_supervisor.layout import data_dirs
 from agentworld_supervisor.lockfile import SupervisorLock
 from agentworld_supervisor.shared_genesis import open_genesis_exchange
+from agentworld_util.child_process import agentworld_command
 from agentworld_util.clock import unix_ms
 
 ReplaceGenesis = Annotated[
@@ -42,7 +45,7 @@ ReplaceGenesis = Annotated[
 
 @command(app)
 def join(
-    invitation: Annotated[list[str], typer.Argument(help="The invitation, a token that starts with aw1.")],
+    invitation: Annotated[list[str], typer.Argument(help="The invitation, which starts with aw1. Keep it secret.")],
     *,
     name: Annotated[
         str | None,
@@ -72,7 +75,7 @@ def join(
     if replace_genesis:
         with open_party(name, data, address or []) as party:
             _replace_genesis(party, parsed_invitation)
-        return up(data=party.world_files.folder, port=port, detach=detach, output=output)
+        return _start(party.world_files.folder, port, detach=detach, output=output)
     if not (name or data):
         data = find_party_dir(new=True, invited_to=parsed_invitation.genesis_hash)
     with open_party(name, data, address or [], new=True) as party:
@@ -105,7 +108,19 @@ def join(
                 f" Send {file} to any party, who then runs `agentworld governance prepare admit`."
                 " If you were admitted before and have restored your keys, skip this."
             )
-    return up(data=party.world_files.folder, port=port, detach=detach, output=output)
+    return _start(party.world_files.folder, port, detach=detach, output=output)
+
+
+def _start(world_dir: Path, port: int | None, *, detach: bool, output: Output) -> Answer | None:
+    """Run the party's nodes, from a process whose command line does not show the invitation to other users."""
+    if detach:
+        return up(data=world_dir, port=port, detach=True, output=output)
+    command = agentworld_command("up", "--data", str(world_dir), "--output", output.value)
+    if port is not None:
+        command += ["--port", str(port)]
+    sys.stdout.flush()
+    sys.stderr.flush()
+    return os.execv(command[0], command)  # noqa: S606 - our own command
 
 
 def _replace_genesis(party: Party, invitation: Invitation) -> None:

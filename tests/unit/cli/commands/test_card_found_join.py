@@ -254,7 +254,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     monkeypatch.setattr(shared_genesis.GenesisExchange, "fetch_draft", answer_with_genesis)
     monkeypatch.setattr("agentworld_cli.commands.join.up", lambda **_options: None)
     invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
-    result = run("join", invitation.text(), "--as", "di")
+    result = run("join", invitation.text(), "--as", "di", "--detach")
     assert result.exit_code == 0, result.output
     assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
 
