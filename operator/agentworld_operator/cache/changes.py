@@ -68,12 +68,8 @@ def priority_of(kind: str, obj: Mapping[str, Any], *, is_discovered: bool) -> Pr
         is_converged = conditions_of(obj).get(reasons.REVOCATIONS_CONVERGED, {}).get("status") == reasons.TRUE
         if is_unobserved or not is_converged:
             return Priority.REVOCATION
-    may_revoke_token = kind == "World" and obj["metadata"].get("generation") != 1 and has_tokens(obj)
+    # Every World has tokens, and an edit that removes `access` revokes them too.
+    may_revoke_token = kind == "World" and obj["metadata"].get("generation") != 1
     if is_unobserved and (kind == "AgentKey" or may_revoke_token):
         return Priority.REVOCATION
     return Priority.RESYNC if is_discovered and not is_unobserved else Priority.EDIT
-
-
-def has_tokens(world: Mapping[str, Any]) -> bool:
-    """Return whether the manifest of a World has access control, whose tokens an edit may revoke."""
-    return bool(((world.get("spec") or {}).get("gateway") or {}).get("access"))
