@@ -153,6 +153,21 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
     assert "2 discarded" in result.stdout
 
 
+def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: Path) -> None:
+    world = World()
+
+    async def play() -> None:
+        async with world.connect(agent="ada", key=generate()) as ada:
+            await ada.register()
+
+    asyncio.run(play())
+    world.export(tmp_path / "run.tar")
+    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test", "-o", "json")
+    (file,) = (tmp_path / "test" / "origin").glob("*.state")
+    first = decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
+    assert first.state_root == json.loads(result.stdout)["origin"]["state_root"] == world.state_root
+
+
 def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
     assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
     result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
