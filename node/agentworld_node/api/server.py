@@ -587,7 +587,7 @@ def _may_control_time(request: web.Request) -> bool:
     client = connection_of(request).client
     if client is None or client.is_guest:
         return False
-    return client.role is Role.INTERNAL or is_default_grant(client.token_name, client.role.value)
+    return is_default_grant(client.token_name, client.role.value)
 
 
 async def peers(request: web.Request) -> web.Response:
