@@ -17,7 +17,7 @@ from rich.style import Style
 from rich.text import Text
 
 _CONTINUED = Segment("", Style(meta={"continued": True}))
-"""Ends a row whose line goes on in the next row."""
+"""Ends a row whose line continues in the next row."""
 
 
 class LiveText(Live):

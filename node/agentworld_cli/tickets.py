@@ -65,8 +65,8 @@ def parse_players(options: Sequence[str]) -> list[str]:
 def tickets_disabled_error(world_name: str, apply_command: str, *, field: str) -> InvalidField:
     """Build the error for a World without ``spec.gateway.access.players``."""
     remedy = (
-        "add `gateway: {access: {players: {}}}` and `network: {peers: Members}` to the spec of the World, and run"
-        f" `{apply_command}`. Clients without a token are then refused"
+        f"add `players: {{}}` to spec.gateway.access of the World, and run `{apply_command}`. If it has no `access`"
+        " yet, keep its default token with `access: {players: {}, tokens: [{name: default, role: Submit}]}`"
     )
     return InvalidField(f"{world_name} does not accept tickets", field=field, remedy=remedy)
 

@@ -89,7 +89,7 @@ class ShareLinks:
         return None
 
     def remember_secrets(self) -> None:
-        """Record that the rules have secrets, which limits the links to play and to watch for good."""
+        """Record that the rules have secrets, which permanently limits the links to play and to watch."""
         self.has_had_secrets = True
         if self._proxy is not None:
             self._proxy.has_had_secrets = True

@@ -128,9 +128,9 @@ async def mcp(
     standard input and output. With --http, it prints its address and a token for each agent, and serves until
     interrupted. New agents are registered automatically.
 
-    There are two kinds of token. The agents' tokens (--tokens, --renew) admit models to this server. For a world with
-    access control, the server itself needs a gateway token with the role Player or Submit in AGENTWORLD_TOKEN or
-    AGENTWORLD_TOKEN_FILE. Models never see that token. With either role, they see only the data that the rules show.
+    There are two kinds of token. The agents' tokens (--tokens, --renew) admit models to this server. The server itself
+    finds the token of your local world. For another world, it needs a gateway token with the role Player or Submit in
+    AGENTWORLD_TOKEN or AGENTWORLD_TOKEN_FILE. Models never see that token. They see only what the rules show.
     A player token, or a player's link as --gateway, serves the one agent that it names.
 
     Examples:

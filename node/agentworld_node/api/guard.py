@@ -137,8 +137,6 @@ class Guard:
             return ""
         if attempt.role_limit is not None or is_signed_token(attempt.token or ""):
             return ""
-        if self._access is not None and self._access.internal_port is None:
-            return "The token is in the link that `agentworld observe`, `agentworld show` or `World.show` has printed"
         if self._access is not None and self._access.internal_port is None:  # the node has no control plane
             return "The token is at the end of the link that `show` or `observe` has printed"
         accepted = {grant.name for grant in clients.tokens}

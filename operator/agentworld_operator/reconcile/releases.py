@@ -8,7 +8,7 @@ node crashes or terminates, and when the operator restarts.
 A node that has not answered could run any release. A new image is therefore not rolled out until the operator has
 heard from each image that runs now. Pods that crash or cannot start do not count, because a new image may repair them.
 
-Only the pods and their configuration are held. Changes of keys and members go on with the supported nodes, because a
+Only the pods and their configuration are held. Changes of keys and members continue on the supported nodes, because a
 compromised validator could otherwise prevent the revocation of its key by reporting another release.
 """
 
