@@ -1427,7 +1427,8 @@ spec:
                 description: 'Current phase of the validator: Pending (its pod is not running yet), Starting (it does not
                   respond or cannot vote yet), Syncing (it is catching up or waiting to become a member), Voting, Serving
                   (it is in sync, but does not have the role validator), Lagging (it is a member and has fallen behind), Draining
-                  (it is leaving the world), Suspended, or Failed (its image cannot be pulled, or its node keeps crashing).'
+                  (it is leaving the world), Suspended, or Failed (its image cannot be pulled, or its node keeps crashing
+                  or cannot write to its volume).'
                 type: string
                 maxLength: 32
                 enum: [Pending, Starting, Syncing, Voting, Serving, Lagging, Draining, Suspended, Failed]

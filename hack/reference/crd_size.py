@@ -26,6 +26,8 @@ DESCRIBED_ELSEWHERE = {
     r"spec\.genesis\.modules\.artifact": "It has the fields of spec.genesis.state.",
     r"spec\.(gateway|observers)\.template": "It has the fields of spec.validators.template, except storage.",
     r"spec\.gateway\.networkPolicyPeers": "See `kubectl explain networkpolicy.spec.ingress.from`.",
+    r"spec\.validators\.keyRotation": "See `kubectl explain membershipkey.spec.rotation`.",
+    r"spec\.validators\.template\.storage": "See `kubectl explain validator.spec.storage`.",
     r"spec\.observers\.service": "It has the fields of spec.gateway.service, and peerPort.",
     r"spec\.restore\.from": "It has the fields of spec.storage.objectStore.",
     r"spec\.revocation\.delivery\.sinks\.alertmanager": "It has the fields of webhook.",

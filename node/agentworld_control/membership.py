@@ -60,7 +60,6 @@ from agentworld_core.planning.membership import (
     build_next_directory,
     is_valid_successor,
     keys_in_use,
-    next_rotation_ms,
     node_of_key,
     plan_membership,
     remote_member_ids,
@@ -664,9 +663,7 @@ class _MembershipReconciler:
             await self._backend.save_rotation(name, rotation.progress, active[name])
             if isinstance(rotation.step, Wait):
                 due.append(rotation.step.until_ms)
-            due.append(
-                next_rotation_ms(self._keys[name].spec, self._backend.ring(name), now_ms=self._observation.now_ms)
-            )
+            due.append(plan.schedule.next_ms.get(name))
         has_new_key = False
         for name, generation in plan.keys_to_create:
             try:

@@ -132,8 +132,8 @@ class RotationSpec:
         ),
     )
 
-    #: Interval between automatic rotations. Must be at least twice the overlap. If omitted, the key is not rotated on a
-    #: schedule.
+    #: Interval between automatic rotations. Must be at least twice the overlap. If omitted, this section schedules no
+    #: rotation.
     interval_ms: Annotated[int, duration("1s", "87600h")] = 0
     #: How long the old key remains trusted after the new key starts signing. Has no effect for the purpose Governance,
     #: where the old key becomes invalid as soon as the new one is active.
@@ -252,7 +252,8 @@ class MembershipKeySpec:
         Rule("self >= oldSelf", f"{_GENERATION_DECREASED}. Keep the current value, or increase it to rotate again"),
         Rule(f"self <= oldSelf + {MAX_GENERATION_STEP}", _STEP_TOO_LARGE),
     ] = 1
-    #: Schedule for automatic rotation, and the overlap between an old key and its successor.
+    #: Schedule for automatic rotation, and the overlap between an old key and its successor. Without an interval, a
+    #: validator's key follows spec.validators.keyRotation of the World in each field that has its default here.
     rotation: RotationSpec = RotationSpec()
     #: Secret that holds your own private key for the current generation, in PKCS#8 PEM format. If omitted, a key is
     #: generated. To rotate, put a new key into this Secret or refer to another Secret, and increase generation.

@@ -8,7 +8,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import Rule, matching
 
-_DAY_MS = 24 * 60 * 60 * 1000
+DAY_MS = 24 * 60 * 60 * 1000
 
 
 def _time_of_day() -> Any:
@@ -49,13 +49,17 @@ class WindowSpec:
         """The closing time, in milliseconds after midnight UTC."""
         return _ms_after_midnight(self.end)
 
+    @property
+    def length_ms(self) -> int:
+        """The time for which the window is open each day."""
+        return (self.end_ms - self.start_ms) % DAY_MS
+
     def next_open_ms(self, now_ms: int) -> int:
         """Return the Unix time in milliseconds at which the window next opens, or ``now_ms`` if it is open now."""
-        since_start_ms = (now_ms - self.start_ms) % _DAY_MS
-        length_ms = (self.end_ms - self.start_ms) % _DAY_MS
-        if since_start_ms < length_ms:
+        since_start_ms = (now_ms - self.start_ms) % DAY_MS
+        if since_start_ms < self.length_ms:
             return now_ms
-        return now_ms + _DAY_MS - since_start_ms
+        return now_ms + DAY_MS - since_start_ms
 
 
 def _ms_after_midnight(time_of_day: str) -> int:

@@ -43,6 +43,7 @@ from agentworld_core.manifests.fields import (
     unique_strings,
 )
 from agentworld_core.manifests.genesis_spec import GenesisSpec
+from agentworld_core.manifests.member_specs import RotationSpec
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
 from agentworld_core.manifests.trust_spec import TrustSpec
 from agentworld_core.manifests.window_spec import WindowSpec
@@ -59,13 +60,16 @@ MAX_RATE = 1_000_000
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorsSpec:
-    """The number of Validators that are created for a world, and their template."""
+    """The number of Validators that are created for a world, their template, and the schedule of their keys."""
 
     #: Number of Validators, named <world>-<n>, that the operator maintains. Set it to 0 to use only manually created
     #: Validators. `kubectl scale` changes this field.
     replicas: Annotated[int, integer(0, 100)] = 1
     #: Template for the pods and volumes of these Validators.
     template: ValidatorTemplate = dataclasses.field(default_factory=ValidatorTemplate)
+    #: Schedule for rotating the keys of all voting validators, one after the other. A MembershipKey with its own
+    #: rotation.interval, rotation.suspend or secretRef is left out.
+    key_rotation: RotationSpec | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -57,6 +57,7 @@ from agentworld_core.membership.rotation import (
 )
 from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Member, RevokedKey
 from agentworld_core.planning.genesis import build_member
+from agentworld_core.planning.key_schedule import KeySchedule, plan_key_schedule, rotation_of
 from agentworld_core.planning.member_changes import WantedMember, explain_missing_quorum, plan_members
 from agentworld_core.planning.revocations import members_with_valid_key
 from agentworld_core.planning.topology import NodePlan, Topology
@@ -120,6 +121,7 @@ class MembershipPlan:
     - ``publish``: the changes for the next directory epoch, or None if there is nothing to publish.
     - ``rotations``: the rotation state of each MembershipKey, by name.
     - ``members``: the next step of adding, removing or updating members.
+    - ``schedule``: the times of the scheduled rotations.
     """
 
     keys_to_create: tuple[tuple[str, int], ...]
@@ -128,13 +130,12 @@ class MembershipPlan:
     publish: DirectoryChanges | None
     rotations: Mapping[str, Rotation]
     members: Step
+    schedule: KeySchedule = KeySchedule()
 
 
 def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
     """Plan the next step of all key rotations and member changes, and select one directory change to publish."""
-    rotations = {
-        key.name: _plan_key_rotation(inputs, key) for key in keys_in_use(inputs.topology) if key.name in inputs.rings
-    }
+    rotations, schedule = _plan_key_rotations(inputs)
     members = _plan_member_step(inputs, rotations)
     if isinstance(members, DirectoryChanges) and _needs_revoked_keys(inputs, members):
         members = Wait("AnotherChangePending")
@@ -164,6 +165,7 @@ def plan_membership(inputs: MembershipInputs) -> MembershipPlan:
         publish=publish,
         rotations=rotations,
         members=members,
+        schedule=schedule,
     )
 
 
@@ -395,9 +397,29 @@ def is_removal_forced(topology: Topology) -> bool:
     return all_annotated or topology.world.metadata.annotations.get(FORCE_REMOVE) == "true"
 
 
-def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation:
-    """Plan the next rotation step of one MembershipKey."""
+def _plan_key_rotations(inputs: MembershipInputs) -> tuple[dict[str, Rotation], KeySchedule]:
+    """Plan the next rotation step of each MembershipKey, and start the scheduled rotations whose turn it is."""
+    keys = {key.name: key for key in keys_in_use(inputs.topology) if key.name in inputs.rings}
+    rotations = {name: _plan_key_rotation(inputs, key) for name, key in keys.items()}
+    schedule = plan_key_schedule(
+        inputs.topology,
+        {name: _with_progress(inputs.rings[name], rotation) for name, rotation in rotations.items()},
+        steps={name: rotation.step for name, rotation in rotations.items()},
+        directory=inputs.current,
+        now_ms=inputs.now_ms,
+    )
+    rotations |= {name: _plan_key_rotation(inputs, keys[name], is_scheduled=True) for name in schedule.starting}
+    return rotations, schedule
+
+
+def _with_progress(ring: KeyRing, rotation: Rotation) -> KeyRing:
+    return ring if ring.progress == rotation.progress else dataclasses.replace(ring, progress=rotation.progress)
+
+
+def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey, *, is_scheduled: bool = False) -> Rotation:
+    """Plan the next rotation step of one MembershipKey. With ``is_scheduled``, it starts another rotation."""
     ring = inputs.rings[key.name]
+    generation = wanted_generation(key.spec, ring, replace_first=inputs.replace_first)
     node = node_of_key(inputs.topology, key.name)
     member_id: str | None = None
     if key.spec.purpose != "Governance":
@@ -410,8 +432,8 @@ def _plan_key_rotation(inputs: MembershipInputs, key: MembershipKey) -> Rotation
     rotation_inputs = RotationInputs(
         ring=ring,
         member_id=member_id,
-        generation=wanted_generation(key.spec, ring, now_ms=inputs.now_ms, replace_first=inputs.replace_first),
-        overlap_ms=key.spec.rotation.overlap_ms,
+        generation=generation + 1 if is_scheduled else generation,
+        overlap_ms=rotation_of(inputs.topology.world, key).overlap_ms,
         current=inputs.current,
         pending=inputs.pending,
         reports=inputs.reports,
@@ -534,42 +556,18 @@ def _loses_all_keys(member: Member, key_id: str, revoked_ids: Collection[str]) -
     return any(key.key_id == key_id for key in member.keys) and all(key.key_id in revoked_ids for key in member.keys)
 
 
-def wanted_generation(
-    spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int, replace_first: Collection[str] = ()
-) -> int:
-    """Return the key generation that a MembershipKey should have now. ``now_ms`` is Unix time.
+def wanted_generation(spec: MembershipKeySpec, ring: KeyRing, *, replace_first: Collection[str] = ()) -> int:
+    """Return the key generation that a MembershipKey should have, unless a scheduled rotation starts.
 
-    ``ring`` holds the existing generations. A new one is needed if the user has increased ``spec.generation``, or if a
-    scheduled rotation is due. It is also needed if the newest key is in ``replace_first``, the ids of the keys that
-    must be replaced before they can be revoked.
+    ``ring`` holds the existing generations. A new one is needed if the user has increased ``spec.generation``. It is
+    also needed if the newest key is in ``replace_first``, the ids of the keys that must be replaced before they can be
+    revoked.
     """
     newest = ring.newest
     if newest is None:
         return spec.generation
     if spec.generation > ring.asked[newest.generation]:
         return max(newest.generation + 1, spec.generation)
-    due_ms = next_rotation_ms(spec, ring, now_ms=now_ms)
-    is_due = due_ms is not None and now_ms >= due_ms
-    if is_due or newest.key_id in replace_first:
+    if newest.key_id in replace_first:
         return newest.generation + 1
     return newest.generation
-
-
-def next_rotation_ms(spec: MembershipKeySpec, ring: KeyRing, *, now_ms: int) -> int | None:
-    """Return the Unix time in milliseconds at which the key's next scheduled rotation is due.
-
-    Returns None if no rotation is scheduled, or if one is in progress. A rotation that becomes due outside its window,
-    or that was missed because no control plane was running, is postponed until the window opens.
-    """
-    newest, rotation, progress = ring.newest, spec.rotation, ring.progress
-    if not rotation.interval_ms or rotation.suspend or newest is None:
-        return None
-    if progress.signing_key_id != newest.key_id or progress.signing_since_ms is None:
-        return None
-    due_ms = progress.signing_since_ms + rotation.interval_ms
-    if rotation.window is None:
-        return due_ms
-    opens_ms = rotation.window.next_open_ms(max(due_ms, now_ms))
-    if opens_ms == now_ms:
-        return due_ms  # The rotation is due, and the window is open.
-    return opens_ms

@@ -30,7 +30,7 @@ _STUCK_MS = 600_000
 """A rollout that has replaced no pod for this long is stuck."""
 
 PARTY_TURN_MS = 120_000
-"""The length of the time slot in which one party of a shared world may replace a validator.
+"""The length of the time slot in which one party of a shared world may replace a validator or rotate its key.
 
 The slots rotate among the parties by wall-clock time, so the parties need no coordination.
 """
@@ -176,15 +176,21 @@ def wait_for_other_parties(
     if absent and not is_quorum(directory, [name for name in present if name != member_id]):
         message = f"the quorum needs {member_id} while other validators are unavailable: {', '.join(absent)}"
         return RolloutStep(wait_reason=message)
-    cycle_ms = PARTY_TURN_MS * len(party_order)
-    since_turn_start_ms = (now_ms - PARTY_TURN_MS * party_order.index(party_of_id(member_id))) % cycle_ms
-    if since_turn_start_ms < _PARTY_START_WINDOW_MS:
+    turn_ms = next_party_turn_ms(party_order, party_of_id(member_id), now_ms=now_ms)
+    if turn_ms == now_ms:
         return None
     message = (
         f"the parties take turns replacing validators, and party {party_of_id(member_id)} has its turn every"
-        f" {cycle_ms // 60_000} minutes"
+        f" {PARTY_TURN_MS * len(party_order) // 60_000} minutes"
     )
-    return RolloutStep(wait_reason=message, until_ms=now_ms - since_turn_start_ms + cycle_ms)
+    return RolloutStep(wait_reason=message, until_ms=turn_ms)
+
+
+def next_party_turn_ms(party_order: Sequence[str], party: str, *, now_ms: int) -> int:
+    """Return the Unix time at which a party's next time slot begins, or ``now_ms`` if it has just begun."""
+    cycle_ms = PARTY_TURN_MS * len(party_order)
+    since_turn_start_ms = (now_ms - PARTY_TURN_MS * party_order.index(party)) % cycle_ms
+    return now_ms if since_turn_start_ms < _PARTY_START_WINDOW_MS else now_ms - since_turn_start_ms + cycle_ms
 
 
 def _describe_missing_connection(nodes: Sequence[RolloutNode], candidate: RolloutNode) -> str:

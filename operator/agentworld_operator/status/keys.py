@@ -13,7 +13,8 @@ from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MAX_LISTED_GENERATIONS, MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_idle
-from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
+from agentworld_core.planning.key_schedule import KeySchedule, plan_key_schedule, rotation_of
+from agentworld_core.planning.membership import keys_in_use, node_of_key, wanted_generation
 from agentworld_operator.plan.keys import StoredKey, StoredKeys
 from agentworld_operator.resources.status import fit_to_schema, without_empty
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
@@ -50,9 +51,7 @@ def key_status(
     degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
     progress = key_progress(facts, conditions, wait=wait)
-    next_rotation_at_ms = next_rotation_ms(
-        key.spec, generations.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms
-    )
+    next_rotation_at_ms = _schedule(facts).next_ms.get(key.name)
     result = fit_to_schema(
         MembershipKeyStatus,
         {
@@ -68,6 +67,15 @@ def key_status(
     # The rows were built newest first, so that truncating a long list keeps the newest. Show them oldest first.
     result.get("keys", []).reverse()
     return result
+
+
+def _schedule(facts: WorldFacts) -> KeySchedule:
+    """Return the scheduled rotations. Without a membership plan, they follow from the stored keys alone."""
+    if facts.membership.plan is not None:
+        return facts.membership.plan.schedule
+    names = [key.name for key in keys_in_use(facts.topology) if key.name in facts.stored_keys]
+    rings = {name: facts.stored_keys[name].ring(facts.membership.active.get(name, "")) for name in names}
+    return plan_key_schedule(facts.topology, rings, steps={}, directory=None, now_ms=facts.now_ms)
 
 
 def _active_key_fields(
@@ -141,7 +149,7 @@ def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, stored_ro
     generations = facts.stored_keys.get(key.name)
     newest = generations.newest if generations else None
     if state is KeyState.RETIRING and newest is not None and newest.progress.signing_since_ms:
-        return timestamp(newest.progress.signing_since_ms + key.spec.rotation.overlap_ms)
+        return timestamp(newest.progress.signing_since_ms + rotation_of(facts.topology.world, key).overlap_ms)
     return str(stored_row.get("notAfter") or "") if state in (KeyState.RETIRED, KeyState.REVOKED) else ""
 
 
@@ -212,8 +220,8 @@ def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, generations: S
     ring = generations.ring(facts.membership.active.get(key.name, ""))
     if ring.active is None:
         return False
-    is_outdated = wanted_generation(key.spec, ring, now_ms=facts.now_ms) > ring.active.generation
-    return is_outdated or ring.active_key_id in facts.membership.statements
+    is_outdated = wanted_generation(key.spec, ring) > ring.active.generation
+    return is_outdated or ring.active_key_id in facts.membership.statements or key.name in _schedule(facts).starting
 
 
 def _rotating_condition(

@@ -79,6 +79,9 @@ WORLD_SETTINGS: list[Spec] = [
     {"revocation": {"delivery": {**_DELIVERY, "sinks": [{"log": {}}, {"event": {}}]}}},
     {"replay": {"interval": "2m", "maxPerRun": 32, "maxRetryLimitExceededStreak": 2, "adaptive": True}},
     {"replay": {"suspend": True}},
+    {"validators": {"keyRotation": {"interval": "720h", "window": {"start": "01:30", "end": "05:00"}}}},
+    {"validators": {"keyRotation": {"interval": "1h", "overlap": "10s"}}},
+    {"validators": {"keyRotation": {"suspend": True}}},
     {"agentKeySecrets": ["town-seed"]},
     {"deletionPolicy": "Delete"},
 ]

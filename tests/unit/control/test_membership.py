@@ -104,6 +104,22 @@ async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> 
     check_directory_chain(home)
 
 
+@pytest.mark.slow
+@on_all_backends
+async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home: ControlPlane) -> None:
+    await home.begin(world(3))
+    home.now_ms += 100 * HOUR_MS
+    scheduled = world(4)
+    scheduled["spec"]["validators"]["keyRotation"] = {"interval": "48h", "overlap": "1h"}
+    home.edit(scheduled)
+    for hours in (1, 1, 1, 46, 1, 1, 1, 1, 0):
+        await home.settle()
+        home.now_ms += hours * HOUR_MS
+    assert trusted(home) == {"aurora-0": [3], "aurora-1": [3], "aurora-2": [3], "aurora-3": [2]}
+    assert max(sum(len(member.keys) > 1 for member in item.members) for item in home.directories) == 1
+    check_directory_chain(home)
+
+
 @on_all_backends
 async def test_governance_key_is_replaced_within_one_epoch(home: ControlPlane) -> None:
     await home.begin(world(1), governance(**HOURLY))

@@ -145,12 +145,14 @@ spec:
                   message: generation can be increased by at most 100 in one edit
                 default: 1
               rotation:
-                description: Schedule for automatic rotation, and the overlap between an old key and its successor.
+                description: Schedule for automatic rotation, and the overlap between an old key and its successor. Without
+                  an interval, a validator's key follows spec.validators.keyRotation of the World in each field that has its
+                  default here.
                 type: object
                 properties:
                   interval:
-                    description: Interval between automatic rotations. Must be at least twice the overlap. If omitted, the
-                      key is not rotated on a schedule. A duration such as 500ms, 15s, 1m30s or 24h.
+                    description: Interval between automatic rotations. Must be at least twice the overlap. If omitted, this
+                      section schedules no rotation. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32

@@ -1269,13 +1269,10 @@ spec:
                             readOnly:
                               type: boolean
                       storage:
-                        description: Persistent volume that holds the validator's data.
+                        description: Persistent volume that holds the validator's data. See `kubectl explain validator.spec.storage`.
                         type: object
                         properties:
                           size:
-                            description: Size of the volume. It can be increased if the storage class allows volume expansion.
-                              It cannot be decreased, except while the resource is Degraded, so that you can revert an increase
-                              that the cluster rejected.
                             type: string
                             maxLength: 24
                             x-kubernetes-validations:
@@ -1283,23 +1280,16 @@ spec:
                               message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             default: 10Gi
                           maxSize:
-                            description: Size up to which the operator expands the volume automatically, by 50% each time
-                              it is 80% full. The storage class must allow volume expansion. If omitted, the volume is not
-                              expanded automatically.
                             type: string
                             maxLength: 24
                             x-kubernetes-validations:
                             - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                               message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                           storageClassName:
-                            description: Name of the StorageClass of the volume. Defaults to the cluster's default class.
-                              It cannot be changed, except while the resource is Degraded, and a change never affects an existing
-                              volume.
                             type: string
                             maxLength: 253
                             minLength: 1
                           labels:
-                            description: Additional labels for the PersistentVolumeClaim, for example for backup or cost tools.
                             type: object
                             maxProperties: 32
                             x-kubernetes-validations:
@@ -1310,7 +1300,6 @@ spec:
                               type: string
                               maxLength: 63
                           annotations:
-                            description: Additional annotations for the PersistentVolumeClaim.
                             type: object
                             maxProperties: 32
                             x-kubernetes-validations:
@@ -1333,6 +1322,60 @@ spec:
                       message: 'each mount must name an item of volumes: add the volume, or remove the mount'
                       fieldPath: .volumeMounts
                     default: {}
+                  keyRotation:
+                    description: Schedule for rotating the keys of all voting validators, one after the other. A MembershipKey
+                      with its own rotation.interval, rotation.suspend or secretRef is left out. See `kubectl explain membershipkey.spec.rotation`.
+                    type: object
+                    properties:
+                      interval:
+                        type: string
+                        minLength: 2
+                        maxLength: 32
+                        x-kubernetes-validations:
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                            && duration(self) <= duration(''87600h''))'
+                          message: must be between 1s and 87600h
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
+                      overlap:
+                        type: string
+                        minLength: 2
+                        maxLength: 32
+                        x-kubernetes-validations:
+                        - rule: '!self.matches(''^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$'') || (duration(self) >= duration(''1s'')
+                            && duration(self) <= duration(''8760h''))'
+                          message: must be between 1s and 8760h
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
+                        default: 24h
+                      suspend:
+                        type: boolean
+                        default: false
+                      window:
+                        type: object
+                        required: [start, end]
+                        properties:
+                          start:
+                            type: string
+                            maxLength: 5
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                              message: 'is not a time of day: use HH:MM in UTC, such as 01:30'
+                          end:
+                            type: string
+                            maxLength: 5
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                              message: 'is not a time of day: use HH:MM in UTC, such as 01:30'
+                        x-kubernetes-validations:
+                        - rule: self.start != self.end
+                          message: start and end must differ, or the window would never open
+                    x-kubernetes-validations:
+                    - rule: (has(self.interval) && !self.interval.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (has(self.overlap)
+                        && !self.overlap.matches('^([0-9]{1,6}([.][0-9]+)?(h|ms?|s))+$')) || (!has(self.interval) || duration(self.interval)
+                        >= duration(self.overlap) + duration(self.overlap))
+                      message: interval must be at least twice the overlap, so that the old key is retired before the next
+                        rotation
                 default: {}
               consensus:
                 description: Fault model of the consensus, and the size and rate of blocks.
@@ -5064,6 +5107,23 @@ spec:
                       type: string
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
                     validator:
+                      type: string
+              terminations:
+                description: Latest OOM kill, exit, eviction and disruption of each pod, newest first. At most 32 are listed.
+                type: array
+                items:
+                  type: object
+                  required: [pod, reason, time, id]
+                  properties:
+                    pod:
+                      type: string
+                    reason:
+                      type: string
+                      pattern: ^[A-Z][A-Za-z0-9]*$
+                    time:
+                      type: string
+                      format: date-time
+                    id:
                       type: string
               observers:
                 description: Readiness and address of the observers. Not set if the world has no observers.

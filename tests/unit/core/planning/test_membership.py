@@ -27,7 +27,6 @@ from agentworld_core.planning.membership import (
     build_next_directory,
     is_valid_successor,
     keys_in_use,
-    next_rotation_ms,
     node_of_key,
     plan_membership,
     wanted_generation,
@@ -273,59 +272,29 @@ def test_node_is_found_by_the_name_of_its_key() -> None:
     [({"generation": 1}, 2), ({"generation": 2}, 2), ({"generation": 3}, 3), ({"generation": 5}, 5)],
 )
 def test_spec_can_raise_the_generation_but_not_lower_it(asked: dict[str, int], expected: int) -> None:
-    assert wanted_generation(signing_key("k", **asked).spec, ring("k", 1, 2), now_ms=0) == expected
+    assert wanted_generation(signing_key("k", **asked).spec, ring("k", 1, 2)) == expected
 
 
 def test_first_generation_is_taken_from_the_spec() -> None:
-    assert wanted_generation(signing_key("k", generation=3).spec, KeyRing(), now_ms=0) == 3
+    assert wanted_generation(signing_key("k", generation=3).spec, KeyRing()) == 3
     assert KeyRing().newest is None
 
 
 def test_scheduled_rotation_does_not_satisfy_a_manual_request() -> None:
     both = dataclasses.replace(ring("k", 1, 2), asked={1: 1, 2: 1})
 
-    assert wanted_generation(signing_key("k", generation=2).spec, both, now_ms=0) == 3
+    assert wanted_generation(signing_key("k", generation=2).spec, both) == 3
 
 
-def test_rotation_is_due_after_the_newest_key_has_signed_for_the_interval() -> None:
-    spec = signing_key("k", rotation={"interval": "10s", "overlap": "1s"}).spec
-    since: dict[str, Any] = {"signing_key_id": signer("k").key_id, "signing_since_ms": 5_000}
-    signing = ring("k", **since)
-
-    assert next_rotation_ms(spec, signing, now_ms=0) == 15_000
-    assert wanted_generation(spec, signing, now_ms=14_999) == 1
-    assert wanted_generation(spec, signing, now_ms=15_000) == 2
-    assert next_rotation_ms(spec, ring("k", 1, 2, **since), now_ms=0) is None, "a rotation is under way"
-    assert next_rotation_ms(spec, ring("k"), now_ms=0) is None
-    suspended = dataclasses.replace(spec, rotation=dataclasses.replace(spec.rotation, suspend=True))
-    assert next_rotation_ms(suspended, signing, now_ms=0) is None
-
-
-def test_scheduled_rotation_starts_only_within_its_window() -> None:
-    hour = 3_600_000
+def test_requested_rotation_does_not_wait_for_the_window_or_for_other_rotations() -> None:
     rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
-    spec = signing_key("k", rotation=rotation).spec
-    signing = ring("k", signing_key_id=signer("k").key_id, signing_since_ms=12 * hour)
-
-    assert next_rotation_ms(spec, signing, now_ms=13 * hour) == 46 * hour, "due at noon, it begins at ten"
-    assert wanted_generation(spec, signing, now_ms=46 * hour - 1) == 1
-    assert wanted_generation(spec, signing, now_ms=46 * hour) == 2
-    assert wanted_generation(spec, signing, now_ms=50 * hour - 1) == 2
-    # The window was missed, so the rotation waits for the next one.
-    assert wanted_generation(spec, signing, now_ms=50 * hour) == 1
-    assert next_rotation_ms(spec, signing, now_ms=50 * hour) == 70 * hour
-
-
-def test_requested_rotation_or_replacement_does_not_wait_for_the_window() -> None:
-    rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
-    noon = 12 * 3_600_000
-    assert wanted_generation(signing_key("k", generation=2, rotation=rotation).spec, ring("k"), now_ms=noon) == 2
-    spec = signing_key("k", rotation=rotation).spec
-    assert wanted_generation(spec, ring("k"), now_ms=noon, replace_first=[signer("k").key_id]) == 2
+    plan = topology(4, *(signing_key(name, generation=2, rotation=rotation) for name in NAMES))
+    at_noon = membership_inputs(plan, directory(), now_ms=12 * 3_600_000)
+    assert plan_membership(at_noon).keys_to_create == tuple((name, 2) for name in NAMES)
 
 
 def test_pending_revocation_requests_a_replacement_key() -> None:
-    assert wanted_generation(signing_key("k").spec, ring("k"), now_ms=0, replace_first=[signer("k").key_id]) == 2
+    assert wanted_generation(signing_key("k").spec, ring("k"), replace_first=[signer("k").key_id]) == 2
 
 
 # Requested revocations
