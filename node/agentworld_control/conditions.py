@@ -45,8 +45,8 @@ PROGRESSING = "Progressing"
 
 #: World (False): The World has at least one problem. The message lists all problems, starting with the most urgent.
 #: Validator (False): The cluster rejects the validator's pod or volume, the pod fails to run or has been `Pending` or
-#: `Terminating` for five minutes, or the volume is nearly full or stuck. The condition is `Unknown` while the node does
-#: not respond.
+#: `Terminating` for five minutes, or the volume is full, nearly full, locked or stuck. The condition is `Unknown` while
+#: the node does not respond.
 #: MembershipKey (False): The key is unusable, its Secret contains a new key, or its creation, rotation or revocation
 #: has not finished by `status.progressDeadline`, which is five minutes after the operation started.
 #: WorldModule (False): Rules of the active version fail. This does not affect `Ready`. The condition is absent until a
@@ -671,6 +671,25 @@ TRANSFER_REFUSED = "TransferRefused"
 #: Action: Find out who deleted the Lease.
 #: Event: Warning.
 LEASE_MADE_AGAIN = "LeaseMadeAgain"
+
+#: A node was OOM-killed.
+#: Action: Increase `resources.limits.memory`. See docs/operations/sizing.md.
+#: Event: Warning.
+OUT_OF_MEMORY = "OutOfMemory"
+
+#: A node has crashed or failed its liveness probe, and is restarted.
+#: Action: Run `kubectl logs POD --previous`.
+#: Event: Warning.
+NODE_EXITED = "NodeExited"
+
+#: The kubelet has evicted the pod of a node for lack of memory or disk space. The pod is replaced.
+#: Action: Free that resource on the Kubernetes node, or request more of it.
+#: Event: Warning.
+POD_EVICTED = "PodEvicted"
+
+#: A drain, a preemption, a taint or a shutdown has removed the pod of a node. The pod is replaced.
+#: Event: Warning.
+POD_DISRUPTED = "PodDisrupted"
 
 #: A validator could not reach its volume for five minutes, for example because its Kubernetes node is gone, and has
 #: started with an empty volume. No data is lost.

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from agentworld_client.nodes import clock_skew
 from agentworld_client.nodes.status import (
+    NodeStatus,
     SyncKind,
     have_all,
     progress_of,
@@ -22,7 +23,7 @@ from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditio
 from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_control.observed import ObservedWorld
 from agentworld_control.party_links import check_party_links
-from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
+from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER, STORAGE_FULL, STORAGE_LOCKED
 from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, members_by_party, party_of, risk_warnings
@@ -136,6 +137,7 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     - nodes with different geneses;
     - another living instance of this party;
     - lost blocks;
+    - a data directory that is full or locked;
     - missing or invalid keys;
     - a node whose engine cannot run modules;
     - a postponed beat (the periodic event that advances the world's time);
@@ -149,6 +151,7 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     yield from ((reasons.DUPLICATE_PARTY, text) for text in sorted(duplicates, reverse=True))
     if not _is_being_restored(observed, before) and (lost := _describe_lost_blocks(observed)):
         yield reasons.BLOCKS_LOST, lost
+    yield from _find_storage_faults(observed)
     problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]
     problems += [
         f"{name}: {problem}" for name, item in sorted(observed.statuses.items()) for problem in item.key_problems
@@ -188,6 +191,22 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
                 remove = f"agentworld governance prepare remove {party or validator}"
                 remedy = f"Ask the party that runs this validator to revoke the key, or remove it with `{remove}`"
             yield reasons.EQUIVOCATION, f"{message}. {remedy}. Run `agentworld evidence list` to see the evidence"
+
+
+def _find_storage_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
+    stopped: dict[tuple[str, str], list[str]] = {}
+    for name, item in sorted(observed.statuses.items()):
+        if fault := find_storage_fault(item):
+            stopped.setdefault(fault, []).append(name)
+    yield from ((reason, f"{listing(names)}: {message}") for (reason, message), names in stopped.items())
+
+
+def find_storage_fault(status: NodeStatus | None) -> tuple[str, str] | None:
+    """Return the reason and message if a node has stopped because its data directory is full or locked."""
+    if status is None or not status.is_out_of_sync(SyncKind.CANNOT_STORE):
+        return None
+    reason = {"full": STORAGE_FULL, "locked": STORAGE_LOCKED}.get(status.storage_state)
+    return None if reason is None else (reason, status.sync_reason)
 
 
 def _can_continue_without(observed: ObservedWorld, refusal: RefusedChange) -> bool:

@@ -184,6 +184,11 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "Maximum size of the world state in bytes, or 0 before protocol version 4",
     ),
+    "agentworld_memory_bytes": (
+        "gauge",
+        "Memory that the node's container uses, without cached files. Without a limit, that of the node's process",
+    ),
+    "agentworld_memory_limit_bytes": ("gauge", "Memory limit of the node's container. Absent without a limit"),
     "agentworld_storage_full": ("gauge", "1 if the data directory is full, otherwise 0"),
     "agentworld_storage_locked": (
         "gauge",
@@ -193,10 +198,20 @@ METRICS: dict[str, tuple[str, str]] = {
         "gauge",
         "Time until the data directory is full at the recent rate, up to one year. Absent while it is unknown",
     ),
-    "agentworld_storage_used_ratio": ("gauge", "Used fraction of the disk that holds the data directory, from 0 to 1"),
+    "agentworld_storage_used_ratio": (
+        "gauge",
+        "Used fraction of the disk that holds the data directory, from 0 to 1. Absent while it is unknown",
+    ),
     "agentworld_bucket_age_seconds": (
         "gauge",
         "Age of the last complete backup in the bucket, in seconds, or 0 if no bucket is configured",
+    ),
+    "agentworld_bucket_complete_timestamp_seconds": (
+        "gauge",
+        (
+            "Time at which the bucket last held a complete backup, in seconds since the Unix epoch. Absent until this "
+            "node has seen one since its start"
+        ),
     ),
     "agentworld_bucket_damaged": (
         "gauge",

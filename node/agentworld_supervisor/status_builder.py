@@ -16,7 +16,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, mark_unobserved, merge_findings
-from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
+from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM, STORAGE_FULL, STORAGE_LOCKED
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
@@ -52,12 +52,15 @@ They change constantly during a start or a key rotation, and the tables of nodes
 # These reasons of the Degraded condition become notes and not problems, because commands that wait for the world to
 # settle fail on a problem. Unreachable or slow validators may recover automatically. A world with a wrong clock, a
 # nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
-# corrected rules. A rehearsal with a copy must not make the commands of its original fail.
+# corrected rules. The same holds for a full or locked data directory, whose node resumes by itself. A rehearsal with a
+# copy must not make the commands of its original fail.
 _WARNING_REASONS = (
     reasons.NODES_NOT_READY,
     reasons.QUORUM_LOST,
     reasons.PROGRESS_DEADLINE_EXCEEDED,
     CLOCKS_DIFFER,
+    STORAGE_FULL,
+    STORAGE_LOCKED,
     reasons.STATE_NEARLY_FULL,
     reasons.BEAT_POSTPONED,
     reasons.WORLD_COPIED,

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 _ROOT = Path("/")
+_NO_MEMORY_LIMIT = 2**62
+"""Version 1 of cgroups reports a number above this if there is no limit."""
 
 
 def usable_cores(root: Path = _ROOT) -> int:
@@ -31,12 +33,27 @@ def spare_memory_bytes(root: Path = _ROOT) -> int | None:
         amounts.append(available * 1024)
     elif hasattr(os, "sysconf"):  # macOS has no /proc, so assume that other programs use half of the memory
         amounts.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2)
+    amounts += [max(0, limit - used) for used, limit in _limited_memory(root)]
+    return min(amounts, default=None)
+
+
+def memory_use(root: Path = _ROOT) -> tuple[int | None, int | None]:
+    """Return the used bytes and the limit of this process's container. An unknown value is None.
+
+    Without a limit, the used bytes are those of this process.
+    """
+    for used, limit in _limited_memory(root):
+        return used or None, limit
+    return _find_number(root / "proc/self/status", "RssAnon:") * 1024 or None, None
+
+
+def _limited_memory(root: Path) -> Iterator[tuple[int, int]]:
+    """Yield the used bytes and the limit of each cgroup that limits this process's memory, the innermost first."""
     for group in _cgroups(root, "memory"):
         limit = _read(group / "memory.max") or _read(group / "memory.limit_in_bytes")
-        if limit.isdecimal():
+        if limit.isdecimal() and int(limit) < _NO_MEMORY_LIMIT:
             # The total usage would include cached files, which the kernel evicts when it needs the memory.
-            amounts.append(max(0, int(limit) - _find_number(group / "memory.stat", "anon|total_rss")))
-    return min(amounts, default=None)
+            yield _find_number(group / "memory.stat", "anon|total_rss"), int(limit)
 
 
 def _cgroups(root: Path, controller: str) -> Iterator[Path]:
@@ -52,7 +69,7 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
 
 
 def _find_number(file: Path, names: str) -> int:
-    match = re.search(rf"^(?:{names}) +(\d+)", _read(file), re.MULTILINE)
+    match = re.search(rf"^(?:{names})[ \t]+(\d+)", _read(file), re.MULTILINE)
     return int(match[1]) if match else 0
 
 

@@ -14,7 +14,7 @@ from agentworld_control.conditions import RECONCILE_FAILED, UNKNOWN
 from agentworld_control.health import mark_unobserved
 from agentworld_operator.controller import Controller
 from agentworld_operator.resources.objects import is_deleting
-from agentworld_operator.resources.status import conditions_of
+from agentworld_operator.resources.status import conditions_of, milliseconds_of
 
 # The samples of a metric that has labels, as (labels, value) pairs.
 Series = list[tuple[dict[str, str], float]]
@@ -47,6 +47,15 @@ def _world_conditions(controller: Controller) -> Series:
             status = UNKNOWN if kind in unchecked else str(row.get("status"))
             series.append(({"world": name, "condition": kind, "status": status, "reason": str(row.get("reason"))}, 1))
     return series
+
+
+def _terminations(controller: Controller) -> Series:
+    # Prometheus uses the label "pod" for the operator's own pod.
+    return [
+        ({"world": world, "world_pod": row["pod"], "reason": row["reason"]}, milliseconds_of(row["time"]) / 1000)
+        for world, outcome in sorted(controller.outcomes.items())
+        for row in outcome.terminations
+    ]
 
 
 METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
@@ -88,6 +97,23 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
             for world, outcome in sorted(controller.outcomes.items())
             if outcome.outdated
         ],
+    ),
+    "agentworld_operator_restarts": (
+        "gauge",
+        "Number of restarts of the nodes in a World's current pods, by world. Absent until the World is reconciled",
+        lambda controller: [
+            ({"world": world}, outcome.restarts)
+            for world, outcome in sorted(controller.outcomes.items())
+            if outcome.restarts is not None
+        ],
+    ),
+    "agentworld_operator_termination_timestamp_seconds": (
+        "gauge",
+        (
+            "Time of each entry in status.terminations, in seconds since the Unix epoch, by world, world_pod and "
+            "reason (OutOfMemory, NodeExited, PodEvicted or PodDisrupted)"
+        ),
+        _terminations,
     ),
     "agentworld_operator_events_total": (
         "counter",

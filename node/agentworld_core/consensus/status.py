@@ -225,11 +225,12 @@ RECOVERING_VOTES = "RecoveringVotes"
 #: Action: Synchronize the clocks with NTP. See docs/operations/monitoring.md.
 CLOCKS_DIFFER = "ClocksDiffer"
 
-#: The data directory is full.
+#: The data directory is full. The condition `Degraded` also uses this reason.
 #: Action: Expand the volume or raise the limit that the message names, or enable `spec.storage.pruneToBucket`.
 STORAGE_FULL = "StorageFull"
 
-#: Another process holds the write lock of one of the node's SQLite files.
+#: Another process holds the write lock of one of the node's SQLite files. The condition `Degraded` also uses this
+#: reason.
 #: Action: Close that program.
 STORAGE_LOCKED = "StorageLocked"
 

@@ -23,6 +23,7 @@ from agentworld_core.manifests.fields import (
 )
 
 MAX_ALERT_CODE = 64
+MAX_TERMINATIONS = 32
 
 Number = Annotated[int | None, integer(0, 2**53 - 1)]
 # A number of nodes or keys. The bound is far above a world's limits, because the API server must also accept the status
@@ -365,6 +366,16 @@ class Wait:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Termination:
+    """The end of a node's container or pod that the operator has not requested."""
+
+    pod: ObjectName  #: Name of the pod.
+    reason: CamelCaseWord  #: Reason of the Event: OutOfMemory, NodeExited, PodEvicted or PodDisrupted.
+    time: Time  #: Time of the termination.
+    id: Id  #: Identifier of the termination.
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorldStatus:
     """Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost."""
 
@@ -416,6 +427,8 @@ class WorldStatus:
     #: The first 16 proofs that validators signed conflicting messages, each with both messages. A node serves the
     #: proofs that it holds at /v1/evidence.
     evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, unique_by=["hash"])] = ()
+    #: Latest OOM kill, exit, eviction and disruption of each pod, newest first. At most 32 are listed.
+    terminations: Annotated[tuple[Termination, ...], items(section(Termination), MAX_TERMINATIONS)] = ()
     #: Readiness and address of the observers. Not set if the world has no observers.
     observers: Observers | None = None
     #: Replication of the ledger across the validators and the bucket. A complete copy has all blocks and all data that
@@ -440,7 +453,7 @@ class ValidatorStatus:
     #: Current phase of the validator: Pending (its pod is not running yet), Starting (it does not respond or cannot
     #: vote yet), Syncing (it is catching up or waiting to become a member), Voting, Serving (it is in sync, but does
     #: not have the role validator), Lagging (it is a member and has fallen behind), Draining (it is leaving the world),
-    #: Suspended, or Failed (its image cannot be pulled, or its node keeps crashing).
+    #: Suspended, or Failed (its image cannot be pulled, or its node keeps crashing or cannot write to its volume).
     phase: Annotated[str, choice(*VALIDATOR_PHASES)] = ""
     peer_id: Annotated[str, text(128)] = ""  #: Network identity of the node, as a libp2p peer id.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the validator's active signing key, as 64 hex digits.

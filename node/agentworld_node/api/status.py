@@ -37,6 +37,7 @@ from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
 from agentworld_util.clock import monotonic_ms
 from agentworld_util.engine import engine_name
+from agentworld_util.machine import memory_use
 
 MAX_NAMED_PLAYERS = 64
 
@@ -119,7 +120,7 @@ class StatusReporter:
             link_problem=link_problem(snapshot),
             members=_members(node),
             storage_state=_storage_state(node),
-            storage_used_percent=int(100 * used_ratio(node)),
+            storage_used_percent=int(100 * (used_ratio(node) or 0)),
             storage_seconds_left=node.disk.seconds_left,
             storage_checked=node.blob_repairer.is_intact,
             storage_missing=missing,
@@ -198,16 +199,17 @@ def _storage_state(node: Node) -> str:
     return "ok" if problem is None else {STORAGE_FULL: "full", STORAGE_LOCKED: "locked"}[problem.state]
 
 
-def used_ratio(node: Node) -> float:
-    """Return how full the disk with the data directory is, from 0 to 1, or 0 if that cannot be determined.
+def used_ratio(node: Node) -> float | None:
+    """Return how full the disk with the data directory is, from 0 to 1, or None if that cannot be determined.
 
     As in ``df``, space that is reserved for other users counts as neither used nor free.
     """
     try:
         disk = shutil.disk_usage(node.config.data_folder)
     except OSError:
-        return 0.0
-    return disk.used / max(disk.used + disk.free, 1)
+        return None
+    size = disk.used + disk.free
+    return disk.used / size if size else None
 
 
 def _members(node: Node) -> tuple[MemberSeen, ...]:
@@ -337,11 +339,14 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_network_height", lambda: node.sync.network_height)
     gauge("agentworld_state_bytes", lambda: state_size(ledger.chain.tree))
     gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))
+    gauge("agentworld_memory_bytes", lambda: memory_use()[0])
+    gauge("agentworld_memory_limit_bytes", lambda: memory_use()[1])
     gauge("agentworld_storage_full", lambda: int(ledger.full))
     gauge("agentworld_storage_locked", lambda: int(_storage_state(node) == "locked"))
     gauge("agentworld_storage_remaining_seconds", lambda: node.disk.seconds_left)
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
+    gauge("agentworld_bucket_complete_timestamp_seconds", lambda: node.bucket.complete_ms / 1000 or None)
     gauge("agentworld_bucket_damaged", lambda: int(bool(node.backup_damage())))
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
     gauge("agentworld_bucket_lag_seconds", lambda: node.bucket.lag_seconds)

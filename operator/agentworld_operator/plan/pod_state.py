@@ -299,6 +299,12 @@ def _last_termination(container: Mapping[str, Any]) -> Mapping[str, Any]:
     return (container.get("lastState") or {}).get("terminated") or {}
 
 
+def is_out_of_memory(termination: Mapping[str, Any]) -> bool:
+    """Return whether a container was OOM-killed. If it had not started yet, only the runtime's message says so."""
+    last_line = str(termination.get("message") or "").rstrip().rpartition("\n")[2]
+    return termination.get("reason") == "OOMKilled" or "OOM-killed" in last_line
+
+
 def _is_between_crashes(container: Mapping[str, Any]) -> bool:
     """Return whether a container is in a crash loop, but is briefly running or terminated between two backoffs."""
     state, last_termination = container.get("state") or {}, _last_termination(container)
@@ -319,7 +325,7 @@ def _describe_crash(container: Mapping[str, Any], pod: Object, template: str) ->
     if re.match(r"\d{4}-\d\d-\d\d ", last_line):
         # This is an ordinary log line instead of the node's final error, and its timestamp differs in every run.
         last_line = ""
-    if last_termination.get("reason") == "OOMKilled" or "OOM-killed" in last_line:
+    if is_out_of_memory(last_termination):
         return f": it needs more memory than resources.limits.memory allows. Increase the limit in {template}"
     if not last_line and waiting.get("reason") != "CrashLoopBackOff":
         last_line = str(waiting.get("message") or "")  # the CrashLoopBackOff message contains the changing delay

@@ -17,7 +17,7 @@ from agentworld_control.conditions import FALSE, TRUE
 from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.modules.observed import MODULE_CONDITIONS, describe_undeclared
 from agentworld_core.dataclass import dataclass
-from agentworld_operator.errors import KubernetesError
+from agentworld_operator.errors import AlreadyExists, KubernetesError
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import MANAGER, Object, digest_of, name_of, uid_of
@@ -228,11 +228,14 @@ def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     return next((item for item in status.get("conditions") or [] if item.get("type") == kind), {})
 
 
-async def post_event(context: Context, subject: Object, record: EventRecord) -> None:
-    """Create an Event about an object. A failure is only logged, because the status has the same information."""
+async def post_event(context: Context, subject: Object, record: EventRecord, *, key: str = "") -> None:
+    """Create an Event about an object. A failure is only logged, because the status has the same information.
+
+    An Event with a ``key`` is not created if the object already has one with that key.
+    """
     metadata, now_ms = subject["metadata"], context.now_ms()
     event_time = timestamp(now_ms)
-    name = f"{name_of(subject)[:200]}.{digest_of([uid_of(subject), record.reason, record.message, now_ms])}"
+    name = f"{name_of(subject)[:200]}.{key or digest_of([uid_of(subject), record.reason, record.message, now_ms])}"
     event: Object = {
         "apiVersion": "v1",
         "kind": "Event",
@@ -257,6 +260,8 @@ async def post_event(context: Context, subject: Object, record: EventRecord) -> 
     }
     try:
         await context.kube.create(event)
+    except AlreadyExists:
+        return
     except KubernetesError as error:
         log.warning("failed to create the %s event for %s: %s", record.reason, name_of(subject), error)
     # The events of Validators and MembershipKeys are also posted on their World, and must be counted only once.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.plan.pod_state import PodState
@@ -40,6 +40,10 @@ class Outcome:
     """The number of revoked keys that some node has not confirmed."""
     outdated: int = 0
     """The number of pods and Deployments that a rollout has yet to replace."""
+    restarts: int | None = None
+    """The number of restarts of the nodes in the current pods, or None if the pods were not examined."""
+    terminations: Sequence[Mapping[str, str]] = ()
+    """The rows of ``status.terminations``."""
     is_party: bool = False
     """Whether the World is one party of a shared world."""
     has_limits: bool = False

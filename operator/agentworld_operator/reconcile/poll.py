@@ -230,7 +230,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
                 status.bucket_needed_blocks.bit_length(),
                 status.bucket_needed_ms > 0,
             ),
-            status.nearly_full,
+            (status.nearly_full, status.storage_state),
             (status.engine, status.engine_problem),
             (status.key_problems, status.beat_problem, status.open_proposals, status.modules),
             (status.state_limit_bytes, status.fuel_limit),

@@ -43,6 +43,7 @@ from agentworld_operator.plan.pod_state import RESTART_GRACE_MS
 from agentworld_operator.plan.restarts import with_restart_requests
 from agentworld_operator.plan.services import with_addresses
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
+from agentworld_operator.plan.terminations import count_restarts
 from agentworld_operator.reconcile.access import (
     access_references,
     parse_access_settings,
@@ -81,6 +82,7 @@ from agentworld_operator.reconcile.restore import restore_references, restore_wo
 from agentworld_operator.reconcile.results import AppliedChanges, StepResults, assemble_facts
 from agentworld_operator.reconcile.rollout import RolloutResult, advance_rollout
 from agentworld_operator.reconcile.scope import WorldScope, was_initialized
+from agentworld_operator.reconcile.terminations import report_terminations
 from agentworld_operator.reconcile.transfer import reconcile_transfer
 from agentworld_operator.reconcile.workloads import ensure_network_policies, ensure_workloads
 from agentworld_operator.resources import objects
@@ -104,6 +106,7 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         return Outcome(exists=False)
     snapshot = await read_world(context.kube, raw_world)
     context.forget_deleted(snapshot)
+    snapshot = await report_terminations(context, snapshot)
     applier = Applier(context.kube, metadata_of(raw_world), snapshot.children, context.applied_versions)
     # This comes before validation, because a paused or invalid World can be deleted at any moment, too.
     await applier.set_owners(retain=_should_retain_data(applier, raw_world))
@@ -236,6 +239,8 @@ async def _reconcile_valid_world(
         degraded_reason=degraded_reason_of(written.world_status),
         unconfirmed=len([row for row in written.world_status.get("revocations") or [] if "pendingNodes" in row]),
         outdated=len(facts.outdated),
+        restarts=count_restarts(pods),
+        terminations=written.world_status.get("terminations") or (),
         has_limits=facts.limits.is_in_use,
         is_party=bool(scope.topology.party),
         ledger=build_ledger_access(scope, genesis_result.genesis_hash, reports) if acting else None,

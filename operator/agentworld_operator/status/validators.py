@@ -8,7 +8,7 @@ from typing import Any
 from agentworld_client.nodes.status import SYNCING, NodeStatus, SyncKind
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, true, unknown
-from agentworld_control.health_checks import STALLED_MS
+from agentworld_control.health_checks import STALLED_MS, find_storage_fault
 from agentworld_core.manifests.statuses import ValidatorStatus
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.resources.status import (
@@ -81,7 +81,7 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
         return "Draining"
     if facts.is_suspended(node):
         return "Suspended"
-    if pod.reason in _FAILED_REASONS:
+    if pod.reason in _FAILED_REASONS or find_storage_fault(status):
         return "Failed"
     if not pod.exists or pod.reason:
         return "Pending"
@@ -104,6 +104,8 @@ def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
         return true(kind, pod.reason, pod.message)
     if refusal := facts.find_refusal(node.name):
         return true(kind, reasons.OBJECTS_REFUSED, refusal)
+    if fault := find_storage_fault(facts.statuses.get(node.name)):
+        return true(kind, *fault)
     if node.name in facts.volume_problems:
         return true(kind, *facts.volume_problems[node.name])
     # Kubernetes reports a volume that does not attach, or a pod that does not terminate, only in events. We therefore
@@ -165,8 +167,8 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, phase: str) -> Condition
     }
     startup = facts.startups.get(node.name)
     starting = f"the node is starting: {startup}" if startup else "the pod is starting"
-    reason, message = by_phase.get(phase, (reasons.STARTING, starting))
     status = facts.statuses.get(node.name)
+    reason, message = by_phase.get(phase) or find_storage_fault(status) or (reasons.STARTING, starting)
     if reason == reasons.SYNCING and status is not None:
         message = _sync_blocker(status) or message
     if phase == "Pending" and not pod.exists and facts.topology.world.spec.paused:

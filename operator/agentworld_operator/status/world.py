@@ -73,6 +73,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "deadLetters": sum(int(row.get("deadLetters") or 0) for row in rows),
             "alerts": alert_totals(facts, rows, before.get("alerts") or {}),
             "evidence": evidence_rows(facts, before.get("evidence") or []),
+            "terminations": before.get("terminations"),
             "observers": _observer_status(facts),
             "storage": _storage_status(facts, before.get("storage") or {}),
             "endpoints": _endpoints(facts),

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from agentworld_util.machine import spare_memory_bytes, usable_cores
+from agentworld_util.machine import memory_use, spare_memory_bytes, usable_cores
 
 MACHINES = {
     "no limits": ({"proc/self/cgroup": "0::/a", "a/cpu.max": "max 100000", "a/memory.max": "max"}, 8, 9_216_000),
@@ -37,6 +37,15 @@ MACHINES = {
         8,
         9_216_000,
     ),
+    "version 1 without a memory limit": (
+        {"proc/self/cgroup": "3:memory:/", "memory/memory.limit_in_bytes": "9223372036854771712"},
+        8,
+        9_216_000,
+    ),
+}
+MEMORY_USE = {
+    "version 2, with the limits of a parent": (1000, 5000),
+    "version 1, in a container that sees only its own group": (2000, 5000),
 }
 
 
@@ -44,8 +53,14 @@ MACHINES = {
 def test_cores_and_memory(tmp_path, monkeypatch, machine: str) -> None:
     files, cores, memory = MACHINES[machine]
     monkeypatch.setattr(os, "sched_getaffinity", lambda _pid: range(8), raising=False)
+    files = {**files, "proc/self/status": "RssAnon:\t   3 kB"}
     for name, text in {**files, "proc/meminfo": "MemTotal: 99999 kB\nMemAvailable:   9000 kB"}.items():
         file = tmp_path / (name if name.startswith("proc") else f"sys/fs/cgroup/{name}")
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"{text}\n")
     assert (usable_cores(tmp_path), spare_memory_bytes(tmp_path)) == (cores, memory)
+    assert memory_use(tmp_path) == MEMORY_USE.get(machine, (3072, None))
+
+
+def test_memory_use_is_unknown_without_proc(tmp_path) -> None:
+    assert memory_use(tmp_path) == (None, None)

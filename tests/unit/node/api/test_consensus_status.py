@@ -178,6 +178,6 @@ def test_disk_usage_ratio_matches_df(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reserved space counts as neither used nor free."""
     node: Any = SimpleNamespace(config=SimpleNamespace(data_folder="/data"))
     monkeypatch.setattr(status.shutil, "disk_usage", lambda _: SimpleNamespace(total=250, used=30, free=60))
-    assert round(status.used_ratio(node), 2) == 0.33
+    assert status.used_ratio(node) == pytest.approx(0.33, abs=0.005)
     monkeypatch.setattr(status.shutil, "disk_usage", lambda _: SimpleNamespace(total=0, used=0, free=0))
-    assert status.used_ratio(node) == 0
+    assert status.used_ratio(node) is None
