@@ -8,6 +8,8 @@ spec:
   parallelism: 4
   backoffLimitPerIndex: 0  # the other parts continue after a failure
   template:
+    metadata:
+      labels: {app.kubernetes.io/name: audit}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
@@ -28,12 +30,18 @@ spec:
             - {name: AGENTWORLD_GATEWAY, valueFrom: {secretKeyRef: {name: aurora-token-default, key: gateway}}}
             - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
             - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}  # read only if the World has TLS
+          # Admission policies may require probes. The container has no state that they could check.
+          livenessProbe: {exec: {command: ["true"]}, periodSeconds: 600, timeoutSeconds: 30}
+          readinessProbe: {exec: {command: ["true"]}, periodSeconds: 10, timeoutSeconds: 10}
           resources:
             requests: {cpu: 100m, memory: 256Mi}
             limits: {cpu: "4", memory: 2Gi}  # each pod starts as many jobs as its limits allow
-          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: gateway, mountPath: /gateway, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: gateway
           secret: {secretName: aurora-token-default}
+        - name: tmp
+          emptyDir: {}

@@ -27,9 +27,12 @@ spec:
             - {name: AGENTWORLD_TOKEN_FILE, value: /gateway/token}
             - {name: AGENTWORLD_CA_FILE, value: /gateway/ca.crt}  # read only if the World has TLS
             - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
+          # Admission policies may require probes. The container has no state that they could check.
+          livenessProbe: {exec: {command: ["true"]}, periodSeconds: 600, timeoutSeconds: 30}
+          readinessProbe: {exec: {command: ["true"]}, periodSeconds: 10, timeoutSeconds: 10}
           resources:
             requests: {cpu: 20m, memory: 64Mi}
-            limits: {memory: 256Mi}
+            limits: {cpu: "1", memory: 256Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -34,13 +34,17 @@ spec:
             - {name: AGENTWORLD_KEY_SEED_FILE, value: /keys/seed}
           ports:
             - {name: http, containerPort: 8000}
+          livenessProbe:
+            tcpSocket: {port: http}
+            initialDelaySeconds: 60
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
             requests: {cpu: 10m, memory: 128Mi}
-            limits: {memory: 512Mi}
+            limits: {cpu: "1", memory: 512Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -19,6 +19,12 @@ from agentworld_operator.resources.objects import INSTANCE_LABEL, Object
 _NEVER_READY = {"conditionType": "agentworld.dev/serving"}
 """A readiness gate that nothing opens. Services and disruption budgets therefore never count a helper as available."""
 
+_IDLE_PROBES = {
+    "livenessProbe": {"exec": {"command": ["true"]}, "initialDelaySeconds": 3600, "periodSeconds": 3600},
+    "readinessProbe": {"exec": {"command": ["true"]}, "initialDelaySeconds": 3600, "periodSeconds": 600},
+}
+"""Probes for the admission policies that require two different ones. A helper has normally ended before they start."""
+
 _OPERATOR_PREFIXES = ("agentworld.dev/", "app.kubernetes.io/")
 _APPARMOR_PREFIX = "container.apparmor.security.beta.kubernetes.io/"
 
@@ -48,6 +54,7 @@ def as_helper(pod: Object, *, beside: Iterable[Object] = ()) -> Object:
     constraints = [item for item in constraints if not _matches(item.get("labelSelector"), labels)]
     spec = {
         **pod["spec"],
+        "containers": [_IDLE_PROBES | container for container in pod["spec"]["containers"]],
         "readinessGates": [_NEVER_READY],
         "affinity": {key: value for key, value in pod["spec"].get("affinity", {}).items() if key != "podAntiAffinity"},
         "topologySpreadConstraints": constraints or None,
