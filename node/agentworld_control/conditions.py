@@ -331,7 +331,7 @@ NOT_ADMITTED = "NotAdmitted"
 #: Action: Check the image name, the registry, and the Helm value `imagePullSecrets` or `spec.image.pullSecrets`.
 IMAGE_PULL_FAILED = "ImagePullFailed"
 
-#: A node keeps crashing.
+#: A node keeps crashing, or would crash after a pending update.
 #: Action: Read the error in the message and the node's log.
 NODE_CRASHING = "NodeCrashing"
 

@@ -47,6 +47,11 @@ def memory_use(root: Path = _ROOT) -> tuple[int | None, int | None]:
     return _find_number(root / "proc/self/status", "RssAnon:") * 1024 or None, None
 
 
+def peak_memory_bytes(root: Path = _ROOT) -> int:
+    """Return the most resident memory that this process has had, or 0 if that is unknown."""
+    return _find_number(root / "proc/self/status", "VmHWM:") * 1024
+
+
 def _limited_memory(root: Path) -> Iterator[tuple[int, int]]:
     """Yield the used bytes and the limit of each cgroup that limits this process's memory, the innermost first."""
     for group in _cgroups(root, "memory"):

@@ -433,6 +433,8 @@ class NodeStatus:
     """Why the engine has failed its test at the start of the node, which then cannot run modules."""
     genesis_hash: str = _json_field(_hash)
     uptime_ms: int = _json_field(_number)
+    peak_memory_bytes: int = _json_field(_number)
+    """The most resident memory that its process has had."""
     head: Head = _json_field(_parser_for(Head))
     first_height: int = _json_field(_number)
     """The first block that the node stores. It fetches earlier blocks from its peers."""

@@ -37,7 +37,7 @@ from agentworld_node.storage.world_file import FORMAT
 from agentworld_node.util.lazy_sandbox import LazySandbox
 from agentworld_util.clock import monotonic_ms
 from agentworld_util.engine import engine_name
-from agentworld_util.machine import memory_use
+from agentworld_util.machine import memory_use, peak_memory_bytes
 
 MAX_NAMED_PLAYERS = 64
 
@@ -80,6 +80,7 @@ class StatusReporter:
             engine_problem=chain.sandbox.problem if isinstance(chain.sandbox, LazySandbox) else "",
             genesis_hash=chain.genesis_hash,
             uptime_ms=int((time.monotonic() - self._started_at) * 1000),
+            peak_memory_bytes=peak_memory_bytes(),
             head=Head(
                 height=chain.height,
                 block_hash=chain.block_hash,

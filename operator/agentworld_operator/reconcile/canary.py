@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
+from agentworld_operator.plan.memory_limit import explain_low_memory_limit
 from agentworld_operator.plan.pod_base import lacks_pull_secret
-from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of, unschedulable_since_ms
+from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of, main_container, unschedulable_since_ms
 from agentworld_operator.plan.pods import validator_pod
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
@@ -22,12 +24,16 @@ _REFUSED = "is not replaced, because a canary pod with the change was rejected"
 _NO_ROOM = "is not replaced until the quota allows one additional pod, which is needed to test the change"
 
 
-def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
-    """Return a message if a validator's current canary shows that its next pod would not start, or else ``""``."""
+def explain_canary_failure(scope: WorldScope, node: NodePlan, status: NodeStatus | None) -> str:
+    """Return a message if a validator's current canary shows that its next pod would not run, or else ``""``."""
     pod = scope.applier.get_owned("Pod", node.name)
     canary_pod = scope.applier.get_owned("Pod", canary.canary_name(node.name))
     if pod is None or canary_pod is None or not _is_valid(scope, canary_pod, _desired_pod(scope, node, pod)):
         return ""
+    # The canary has the limit that admission will give the next pod, which may not be that of the template.
+    running, wanted = (main_container(item).get("resources") or {} for item in (pod, canary_pod))
+    if shortage := explain_low_memory_limit(running, wanted, peak_bytes=status.peak_memory_bytes if status else 0):
+        return f"is not replaced, because {shortage}"
     failure = canary.describe_failure(canary_pod)
     return f"{_FAILED}: {failure}" if failure else ""
 

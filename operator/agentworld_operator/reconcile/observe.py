@@ -86,7 +86,7 @@ def observe_cluster(
             if is_rolling(deployment) or not is_status_current(deployment)
         ),
         unsettled_followers=_track_unsettled(scope, nodes, {**gateways, **observers}),
-        canary_failures=_find_canary_failures(scope),
+        canary_failures=_find_canary_failures(scope, nodes),
         kube_nodes=kube_nodes,
         dead_node_advice=_find_pods_on_dead_nodes(scope, nodes, kube_nodes),
         observer_address=peer_address(
@@ -132,10 +132,10 @@ def _track_unsettled(scope: WorldScope, nodes: NodeObservation, pods: Mapping[st
     return unsettled
 
 
-def _find_canary_failures(scope: WorldScope) -> dict[str, tuple[str, str]]:
+def _find_canary_failures(scope: WorldScope, nodes: NodeObservation) -> dict[str, tuple[str, str]]:
     failures = {}
     for name, node in scope.validators.items():
-        if failure := explain_canary_failure(scope, node):
+        if failure := explain_canary_failure(scope, node, nodes.statuses.get(name)):
             state = read_pod_state(canary_name(name), scope.applier.get_owned("Pod", canary_name(name)))
             failures[name] = state.reason or reasons.NODE_CRASHING, f"{name} {failure}"
     return failures

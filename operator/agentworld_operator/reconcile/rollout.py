@@ -408,7 +408,7 @@ class _Rollout:
         return (
             self._explain_suspension_conflict(node)
             or self._explain_block_loss(node)
-            or explain_canary_failure(self._scope, node)
+            or explain_canary_failure(self._scope, node, self._nodes.statuses.get(node.name))
         )
 
     def _explain_suspension_conflict(self, node: NodePlan) -> str:

@@ -138,6 +138,7 @@ class FakeNodes:
         self.term = 0
         self.uptime_ms = 0
         self.data_format = 0
+        self.peak_memory_bytes = 0
         self.bucket_ms = 0
         """The time at which the bucket was last complete, or 0 if it never was."""
         self.bucket_height = 0
@@ -215,6 +216,7 @@ class FakeNodes:
             rules=MAX_PROTOCOL_VERSION,
             data_format=self.data_format,
             uptime_ms=self.uptime_ms,
+            peak_memory_bytes=self.peak_memory_bytes,
             head=Head(
                 height=self.claimed_heights.get(node.node_id, self.height),
                 block_hash=content_id(b"block%d" % self.height),

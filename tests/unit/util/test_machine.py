@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from agentworld_util.machine import memory_use, spare_memory_bytes, usable_cores
+from agentworld_util.machine import memory_use, peak_memory_bytes, spare_memory_bytes, usable_cores
 
 MACHINES = {
     "no limits": ({"proc/self/cgroup": "0::/a", "a/cpu.max": "max 100000", "a/memory.max": "max"}, 8, 9_216_000),
@@ -60,6 +60,13 @@ def test_cores_and_memory(tmp_path, monkeypatch, machine: str) -> None:
         file.write_text(f"{text}\n")
     assert (usable_cores(tmp_path), spare_memory_bytes(tmp_path)) == (cores, memory)
     assert memory_use(tmp_path) == MEMORY_USE.get(machine, (3072, None))
+
+
+def test_peak_memory_is_the_high_water_mark_of_the_process(tmp_path) -> None:
+    assert peak_memory_bytes(tmp_path) == 0
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/status").write_text("VmPeak:\t  9 kB\nVmHWM:\t   5 kB\nVmRSS:\t   3 kB\n")
+    assert peak_memory_bytes(tmp_path) == 5120
 
 
 def test_memory_use_is_unknown_without_proc(tmp_path) -> None:
