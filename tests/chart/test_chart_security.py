@@ -105,7 +105,7 @@ def test_no_secret_is_passed_as_an_environment_variable(render: Render) -> None:
 def test_operator_network_policy_restricts_ingress_and_egress(render: Render) -> None:
     policy = only(render(), "NetworkPolicy")["spec"]
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
-    assert [rule["ports"][0]["port"] for rule in policy["ingress"]] == ["probes"]
+    assert "ingress" not in policy, "the metrics name the Worlds of all teams"
     names, server, buckets, worlds = policy["egress"]
     assert {(port["port"], port["protocol"]) for port in names["ports"]} == {
         (53, "UDP"), (53, "TCP"), (5353, "UDP"), (5353, "TCP"),
@@ -116,6 +116,18 @@ def test_operator_network_policy_restricts_ingress_and_egress(render: Render) ->
         "matchExpressions": [{"key": "agentworld.dev/world", "operator": "Exists"}]
     }
     assert "ports" not in worlds, "the operator needs both the HTTP port and the internal port"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("lists", "admitted"),
+    [(["nodeMetricsFrom"], "nodeMetricsFrom"), (["nodeMetricsFrom", "ingressFrom"], "ingressFrom")],
+)
+def test_only_the_named_monitors_reach_the_operator(render: Render, lists: list[str], admitted: str) -> None:
+    settings = [f"networkPolicy.{name}[0].podSelector.matchLabels.app={name}" for name in lists]
+    (rule,) = only(render("", *settings), "NetworkPolicy")["spec"]["ingress"]
+    assert rule["from"] == [{"podSelector": {"matchLabels": {"app": admitted}}}]
+    assert rule["ports"] == [{"port": "probes", "protocol": "TCP"}]
 
 
 @pytest.mark.parametrize("values", VALUES)
@@ -235,6 +247,8 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
         granted[word] = role["rules"]
     for plural in plurals:
         assert verbs(granted["view"], "agentworld.dev", plural) == {"get", "list", "watch"}
+    leases = {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["get", "list", "watch"]}
+    assert leases in granted["view"]
     assert "create" in verbs(granted["edit"], "agentworld.dev", "worlds")
     assert "patch" in verbs(granted["edit"], "agentworld.dev", "worlds/scale")
     for plural in ("membershipkeys", "worldmodules", "agentkeys"):

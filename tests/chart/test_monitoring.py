@@ -108,7 +108,9 @@ def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) 
     let_in = "networkPolicy.nodeMetricsFrom[0].podSelector.matchLabels.app=prometheus"
     assert "nodeMetricsFrom" not in notes()
     assert "nodeMetricsFrom" in notes("metrics.podMonitor.enabled=true")
-    assert "nodeMetricsFrom" not in notes("metrics.podMonitor.enabled=true", let_in)
+    assert "nodeMetricsFrom" in notes("metrics.serviceMonitor.enabled=true")
+    both = ("metrics.podMonitor.enabled=true", "metrics.serviceMonitor.enabled=true")
+    assert "nodeMetricsFrom" not in notes(*both, let_in)
 
 
 def test_alerts_and_dashboard_are_rendered_unchanged(render: Render) -> None:

@@ -16,10 +16,9 @@ rules:
   - apiGroups: [agentworld.dev]
     resources: [worldmodules, worldmodules/status, agentkeys, agentkeys/status]
     verbs: [get, list, watch]
-  # The operator's Lease shows which operator manages the namespace.
+  # Leases show the leader of each World, and the operator of the namespace. Their names depend on the World.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    resourceNames: [operator.agentworld.dev]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -18,15 +18,15 @@ spec:
           - {{ include "agent-world.name" . }}
           - {{ include "agent-world.checkName" . }}
   policyTypes: [Ingress, Egress]
+  {{- with .Values.networkPolicy.ingressFrom | default .Values.networkPolicy.nodeMetricsFrom }}
   ingress:
-    # Probes and metrics.
+    # The metrics name the Worlds of all teams. The kubelet's probes need no rule.
     - ports:
         - port: probes
           protocol: TCP
-      {{- with .Values.networkPolicy.ingressFrom }}
       from:
         {{- toYaml . | nindent 8 }}
-      {{- end }}
+  {{- end }}
   egress:
     # DNS. On OpenShift, the DNS servers listen on port 5353.
     - ports:
