@@ -49,6 +49,7 @@ nav:
       - guides/local-world.md
       - guides/web-ui.md
   - Operations:
+      - operations/production.md
       - operations/managing-worlds.md
       - operations/operator.md
       - operations/gitops.md
