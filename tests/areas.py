@@ -56,6 +56,7 @@ AREAS = {
     ),
     "faults": (
         "e2e/test_alerts.py",
+        "e2e/test_dashboard.py",
         "e2e/test_faults.py",
         "e2e/test_idle.py",
         "e2e/test_observers.py",

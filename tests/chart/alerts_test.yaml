@@ -15,6 +15,26 @@ tests:
         exp_samples: [{labels: '{pod="w-0"}', value: 1}]
       - {expr: 'count(ALERTS{alertname="NodeStorageFillingUp"})', eval_time: 90m, exp_samples: []}
 
+  - name: an OOM kill or an eviction alerts for an hour, also across a change of the leader, but a drain does not
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_operator_world_condition{namespace="o",world="a/w",condition="Ready",status="True"}', values: 1x70}
+      - {series: 'agentworld_operator_termination_timestamp_seconds{namespace="o",pod="op-1",world="a/w",world_pod="w-0",reason="OutOfMemory"}', values: _x5 290x10 stale}
+      - {series: 'agentworld_operator_termination_timestamp_seconds{namespace="o",pod="op-2",world="a/w",world_pod="w-0",reason="OutOfMemory"}', values: _x25 290x45}
+      - {series: 'agentworld_operator_termination_timestamp_seconds{namespace="o",pod="op-2",world="a/w",world_pod="w-1",reason="PodEvicted"}', values: _x25 290x45}
+      - {series: 'agentworld_operator_termination_timestamp_seconds{namespace="o",pod="op-2",world="a/w",world_pod="w-2",reason="PodDisrupted"}', values: _x25 290x45}
+      - {series: 'agentworld_operator_termination_timestamp_seconds{namespace="o",pod="op-1",world="a/deleted",world_pod="deleted-0",reason="OutOfMemory"}', values: _x5 290 stale}
+    promql_expr_test:
+      - expr: count by (alertname, namespace, pod) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="NodeOutOfMemory",namespace="a",pod="w-0"}', value: 1}]
+      - expr: count by (alertname, pod) (ALERTS{alertstate="firing"})
+        eval_time: 64m
+        exp_samples:
+          - {labels: '{alertname="NodeOutOfMemory",pod="w-0"}', value: 1}
+          - {labels: '{alertname="NodeEvicted",pod="w-1"}', value: 1}
+      - {expr: 'count(ALERTS)', eval_time: 65m, exp_samples: []}
+
   - name: a healthy world raises no alert
     interval: 1m
     input_series:

@@ -32,6 +32,10 @@ class Prometheus:
         """Return the labels of the series that an expression yields now."""
         return [row["metric"] for row in self._get("query", query=expression)]
 
+    def values(self, expression: str) -> list[tuple[Body, float]]:
+        """Return the labels and the value of each series that an expression yields now."""
+        return [(row["metric"], float(row["value"][1])) for row in self._get("query", query=expression)]
+
     def history(self, expression: str, *, start: int, end: int, step: int) -> list[tuple[Body, dict[int, str]]]:
         """Return the labels of each series of an expression, and its values by Unix time."""
         rows = self._get("query_range", query=expression, start=start, end=end, step=step)

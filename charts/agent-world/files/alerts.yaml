@@ -170,6 +170,20 @@ groups:
             or agentworld:world_revoked_keys and on (namespace, agentworld_dev_world) agentworld:node_down
           )
 
+      # The pods that were killed or evicted in the last hour. The range covers a change of the operator's leader.
+      - record: agentworld:node_terminated
+        expr: >-
+          group by (namespace, agentworld_dev_world, pod, reason) (
+            label_replace(
+              max by (world, world_pod, reason) (last_over_time(agentworld_operator_termination_timestamp_seconds[1h]))
+              > time() - 3600,
+              "pod", "$1", "world_pod", "(.+)"
+            )
+            * on (world) group_left (namespace, agentworld_dev_world)
+            group by (world, namespace, agentworld_dev_world) (agentworld:world_condition)
+          )
+          unless on (namespace, agentworld_dev_world) agentworld:world_exempt
+
       - alert: WorldUnavailable
         expr: agentworld:world_down
         for: 2m
@@ -269,6 +283,27 @@ groups:
           description: >-
             The node fetches missing blocks automatically. If the lag does not decrease, run `kubectl exec -n
             {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and check the log of the pod.
+
+      - alert: NodeOutOfMemory
+        expr: agentworld:node_terminated{reason="OutOfMemory"}
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.namespace }}/{{ $labels.pod }} ran out of memory and was OOM-killed in the last hour.
+          description: >-
+            Increase resources.limits.memory in the pod's template. `kubectl describe aw
+            {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}` shows the event OutOfMemory, which names the
+            limit and the template.
+
+      - alert: NodeEvicted
+        expr: agentworld:node_terminated{reason="PodEvicted"}
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Node {{ $labels.namespace }}/{{ $labels.pod }} was evicted for lack of memory or disk space in the last
+            hour.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The event
+            PodEvicted names the resource and the remedy.
 
       - alert: NodeStorageFillingUp
         # A node has no forecast for a short time after a restart, which must not resolve the alert.
