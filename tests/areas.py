@@ -21,6 +21,7 @@ AREAS = {
     "restore": (
         "compat/test_buckets.py",
         "e2e/test_drill.py",
+        "e2e/test_production.py",
         "e2e/test_restore.py",
         "integration/network/test_instances.py",
         "integration/storage/",
