@@ -89,7 +89,8 @@ spec:
             required: [world]
             properties:
               resources:
-                description: Resource requests and limits of the validator's container.
+                description: Resource requests and limits of the validator's container. Unless the chart has other defaults,
+                  it requests 100m CPU and 256Mi memory, with limits of 2 and 1Gi.
                 type: object
                 properties:
                   requests:
@@ -118,13 +119,6 @@ spec:
                       x-kubernetes-validations:
                       - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
                         message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi for memory'
-                default:
-                  requests:
-                    cpu: 100m
-                    memory: 256Mi
-                  limits:
-                    cpu: '2'
-                    memory: 1Gi
               env:
                 description: Additional environment variables for the node's container, such as HTTPS_PROXY.
                 type: array
@@ -1257,7 +1251,7 @@ spec:
                     - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
                       message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                   storageClassName:
-                    description: Name of the StorageClass of the volume. Defaults to the cluster's default class. It cannot
+                    description: Name of the StorageClass of the volume. Defaults to the chart's or the cluster's. It cannot
                       be changed, except while the resource is Degraded, and a change never affects an existing volume.
                     type: string
                     maxLength: 253
@@ -1547,6 +1541,10 @@ spec:
                       type: string
                       maxLength: 1024
                       pattern: ^[A-Za-z0-9+/]+={0,2}$
+              defaults:
+                description: Values from the chart's worldDefaults that apply to this validator.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             default:
               observedGeneration: 0
         x-kubernetes-validations:

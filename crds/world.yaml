@@ -401,13 +401,6 @@ spec:
                               - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
-                        default:
-                          requests:
-                            cpu: 100m
-                            memory: 256Mi
-                          limits:
-                            cpu: '2'
-                            memory: 1Gi
                       env:
                         description: See `kubectl explain validator.spec.env`.
                         type: array
@@ -1869,13 +1862,6 @@ spec:
                               - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
-                        default:
-                          requests:
-                            cpu: 100m
-                            memory: 256Mi
-                          limits:
-                            cpu: '1'
-                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32
@@ -3112,7 +3098,7 @@ spec:
                     properties:
                       parentRefs:
                         description: Gateways that the route attaches to. Their listeners must allow routes from the namespace
-                          of the World.
+                          of the World. See `kubectl explain httproute.spec.parentRefs`.
                         type: array
                         maxItems: 16
                         minItems: 1
@@ -3121,29 +3107,24 @@ spec:
                           required: [name]
                           properties:
                             name:
-                              description: Name of the Gateway.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
                                 message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
                             namespace:
-                              description: Namespace of the Gateway. Defaults to the namespace of the World.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
                                 message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
                             sectionName:
-                              description: Name of the listener, such as https. If omitted, the route attaches to all listeners,
-                                including plain HTTP ones.
                               type: string
                               maxLength: 253
                               x-kubernetes-validations:
                               - rule: self.matches(r'^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
                                 message: 'is not a Kubernetes name: use lower-case letters, digits, ''-'' and ''.'''
                             port:
-                              description: Port of the listeners to attach to.
                               type: integer
                               format: int32
                               minimum: 1
@@ -3285,13 +3266,6 @@ spec:
                               - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
                                 message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
                                   for memory'
-                        default:
-                          requests:
-                            cpu: 100m
-                            memory: 256Mi
-                          limits:
-                            cpu: '1'
-                            memory: 2Gi
                       env:
                         type: array
                         maxItems: 32
@@ -5254,6 +5228,10 @@ spec:
                         type: string
                   peers:
                     type: string
+              defaults:
+                description: Values from the chart's worldDefaults that apply to this World.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             default:
               observedGeneration: 0
         x-kubernetes-validations:

@@ -53,6 +53,26 @@ node:
     # -- Pull policy of the node image.
     pullPolicy: IfNotPresent
 
+# -- Defaults for all Worlds. A World's or a Validator's own value wins, and its `status.defaults` shows the ones that
+# apply. See docs/operations/operator.md.
+worldDefaults:
+  # -- Labels for every object that the operator creates. The prefixes `agentworld.dev/` and `app.kubernetes.io/` are
+  # reserved.
+  labels: {}
+  # -- Annotations for every object that the operator creates. The prefix `agentworld.dev/` is reserved.
+  annotations: {}
+  # -- The `requests` and `limits` of `cpu`, `memory` and `ephemeral-storage` for validators, gateways and observers.
+  # Amounts that you omit keep their built-in defaults.
+  resources: {}
+  # -- Node selector of all pods of a World.
+  nodeSelector: {}
+  # -- Tolerations of all pods of a World.
+  tolerations: []
+  # -- StorageClass of new volumes. If it is empty, the cluster's default class is used.
+  storageClassName: ""
+  # The clients that may reach gateways and observers, for example:
+  # networkPolicyPeers: [{podSelector: {}}, {namespaceSelector: {matchLabels: {role: agents}}}]
+
 global:
   # -- Registry of the operator and node images, unless `image.registry` or `node.image.registry` is set.
   imageRegistry: ""

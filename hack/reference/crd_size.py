@@ -29,6 +29,7 @@ DESCRIBED_ELSEWHERE = {
     r"spec\.validators\.keyRotation": "See `kubectl explain membershipkey.spec.rotation`.",
     r"spec\.validators\.template\.storage": "See `kubectl explain validator.spec.storage`.",
     r"spec\.observers\.service": "It has the fields of spec.gateway.service, and peerPort.",
+    r"spec\.gateway\.httpRoute\.parentRefs": "See `kubectl explain httproute.spec.parentRefs`.",
     r"spec\.restore\.from": "It has the fields of spec.storage.objectStore.",
     r"spec\.revocation\.delivery\.sinks\.alertmanager": "It has the fields of webhook.",
     r"status\.conditions": "See `kubectl explain validator.status.conditions`.",

@@ -104,6 +104,8 @@ environment variables:
   NODE_IMAGE_PULL_POLICY  default image pull policy of the nodes
   NODE_USER_ID            user ID that the nodes run as, or "any" to let the
                           cluster assign it (default: 10001)
+  WORLD_DEFAULTS          JSON with the defaults of all Worlds, as in the Helm
+                          value worldDefaults
   API_SERVER_PORTS        API server ports that the NetworkPolicies allow
                           (default: 443,6443)
   NODE_READERS            JSON list of NetworkPolicyPeers that may read the

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, parse_lease_record
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.resources.given_metadata import GivenMetadata
 from agentworld_operator.resources.objects import MANAGER, Object, annotation
 from agentworld_util.clock import lease_time
 
@@ -26,8 +27,18 @@ REQUEST_SECONDS = 9.0
 class KeptLease:
     """The requests for one Lease, and its ``keeper``, which decides on them. A failure raises KubernetesError."""
 
-    def __init__(self, kube: KubernetesApi, namespace: str, name: str, *, identity: str, clock: Callable[[], float]):
+    def __init__(
+        self,
+        kube: KubernetesApi,
+        namespace: str,
+        name: str,
+        *,
+        identity: str,
+        clock: Callable[[], float],
+        given: GivenMetadata,
+    ):
         self._kube = kube
+        self._given = given
         self.namespace = namespace
         self.name = name
         self._clock = clock
@@ -101,7 +112,8 @@ class KeptLease:
         """Create the Lease, or patch it on condition that its resourceVersion is unchanged, and return the result."""
         spec = lease_spec((self.live or {}).get("spec") or {}, wanted, now=lease_time())
         if self.live is not None:
-            metadata = {"resourceVersion": wanted.expected_version, "annotations": annotations}
+            metadata = {"resourceVersion": wanted.expected_version, **self._given.patch_for(self.live)}
+            metadata["annotations"] = {**metadata.get("annotations", {}), **annotations}
             return await self._patch({"metadata": metadata, "spec": spec})
         metadata = {
             "name": self.name,
@@ -110,7 +122,7 @@ class KeptLease:
             "annotations": {key: value for key, value in annotations.items() if value},
         }
         lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}
-        return await self._kube.create(lease)
+        return await self._kube.create(self._given.stamp(lease))
 
     async def _patch(self, patch: Object) -> Object:
         try:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import logging
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple, Protocol
@@ -31,6 +32,7 @@ from agentworld_operator.fence import fenced
 from agentworld_operator.kept_lease import RETRY_SECONDS, TIMINGS, KeptLease
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.queue import WorkQueue
+from agentworld_operator.resources.given_metadata import GivenMetadata
 from agentworld_operator.resources.objects import Object, version_of
 from agentworld_operator.settings import Settings, installation_of
 
@@ -101,12 +103,12 @@ class Leadership:
     def __init__(
         self, kube: KubernetesApi, settings: Settings, listener: LeadershipListener, *, clock: Callable[[], float]
     ) -> None:
-        self._kube = kube
         self._identity = settings.identity
         self._listener = listener
         self._clock = clock
-        lease = KeptLease(kube, settings.own_namespace, settings.election_lease, identity=self._identity, clock=clock)
-        self.election = Election(lease, self._on_elected)
+        given = GivenMetadata(labels=settings.world_defaults.labels, annotations=settings.world_defaults.annotations)
+        self._create_lease = functools.partial(KeptLease, kube, identity=self._identity, clock=clock, given=given)
+        self.election = Election(self._create_lease(settings.own_namespace, settings.election_lease), self._on_elected)
         self._claims: dict[str, _Claim] = {}
         self._queue: WorkQueue[str] = WorkQueue(clock=clock, max_delay=RETRY_SECONDS)
 
@@ -142,9 +144,7 @@ class Leadership:
         if self.election.term is None:
             return None
         if namespace not in self._claims:
-            self._claims[namespace] = _Claim(
-                KeptLease(self._kube, namespace, LEASE, identity=self._identity, clock=self._clock)
-            )
+            self._claims[namespace] = _Claim(self._create_lease(namespace, LEASE))
         claim = self._claims[namespace]
         if self.term(namespace) is None and not claim.was_attempted:
             claim.was_attempted = True

@@ -11,6 +11,7 @@ from typing import Any
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
+from agentworld_operator.plan.defaults import DEFAULTS_VARIABLE, NO_DEFAULTS, WorldDefaults, parse_defaults
 from agentworld_operator.plan.identity_grants import GRANTS_VARIABLE, IdentityGrant, parse_grants
 from agentworld_operator.plan.pod_base import USER_ID, Image
 from agentworld_operator.plan.services import API_SERVER_PORTS
@@ -34,6 +35,7 @@ class Settings:
     own_name: str = ""
     lease_name: str = ""
     image: Image = DEFAULT_IMAGE
+    world_defaults: WorldDefaults = NO_DEFAULTS
     api_server_ports: tuple[int, ...] = API_SERVER_PORTS
     api_server_to: tuple[Mapping[str, Any], ...] = ()
     """The addresses of the API server, as NetworkPolicyPeers. An empty tuple means any address."""
@@ -105,6 +107,7 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
             # The API server accepts any name here, so a malformed one must not keep the operator from starting.
             pull_secrets=tuple(dict.fromkeys(_split(environment, "NODE_IMAGE_PULL_SECRETS"))),
         ),
+        world_defaults=parse_defaults(environment.get(DEFAULTS_VARIABLE, "")),
         api_server_ports=_parse_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
         api_server_to=_parse_peers(environment, "API_SERVER_TO"),
         object_store_ports=(

@@ -16,6 +16,23 @@ node:
     registry: mirror.example
     digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
     pullPolicy: Always
+worldDefaults:
+  labels:
+    example.org/cost-center: "42"
+  annotations:
+    example.org/contact: platform@example.org
+  resources:
+    limits: {cpu: 1}
+  nodeSelector:
+    pool: worlds
+  tolerations:
+    - {key: pool, value: worlds, effect: NoSchedule}
+  storageClassName: fast
+  networkPolicyPeers:
+    - podSelector: {}
+    - namespaceSelector:
+        matchExpressions: [{key: role, operator: In, values: [agents]}]
+    - ipBlock: {cidr: 192.0.2.0/24, except: [192.0.2.1/32]}
 operator:
   replicas: 3
   podDisruptionBudget: true

@@ -164,6 +164,10 @@ seccompProfile:
 - name: NODE_USER_ID
   value: any
 {{- end }}
+{{- with include "agent-world.worldDefaults" . }}
+- name: WORLD_DEFAULTS
+  value: {{ quote . }}
+{{- end }}
 - name: API_SERVER_PORTS
   value: {{ join "," .Values.networkPolicy.apiServerPorts | quote }}
 {{- with .Values.networkPolicy.apiServerTo }}

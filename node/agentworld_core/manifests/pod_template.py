@@ -10,6 +10,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import (
     Immutable,
+    NoServerDefault,
     Rule,
     choice,
     items,
@@ -107,8 +108,9 @@ class PodTemplate:
         ),
     )
 
-    #: Resource requests and limits of the validator's container.
-    resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
+    #: Resource requests and limits of the validator's container. Unless the chart has other defaults, it requests 100m
+    #: CPU and 256Mi memory, with limits of 2 and 1Gi.
+    resources: Annotated[Mapping[str, Any], passthrough(Resources), NoServerDefault()] = dataclasses.field(
         default_factory=lambda: _default_resources("2", "1Gi")
     )
     #: Additional environment variables for the node's container, such as HTTPS_PROXY.
@@ -153,9 +155,10 @@ class PodTemplate:
 class FollowerTemplate(PodTemplate):
     """The pod template of gateways and observers. The default CPU limit is one core, to fit small namespaces."""
 
-    #: Resource requests and limits of the node's container. The default memory limit of 2Gi fits a full state, a full
-    #: mempool and the maximum number of clients, if the World has the default limits.
-    resources: Annotated[Mapping[str, Any], passthrough(Resources)] = dataclasses.field(
+    #: Resource requests and limits of the node's container. Unless the chart has other defaults, it requests 100m CPU
+    #: and 256Mi memory, with limits of 1 and 2Gi. That fits a full state, a full mempool and the maximum number of
+    #: clients, if the World has the default limits.
+    resources: Annotated[Mapping[str, Any], passthrough(Resources), NoServerDefault()] = dataclasses.field(
         default_factory=lambda: _default_resources("1", "2Gi")
     )
 
@@ -193,7 +196,7 @@ class VolumeSpec:
     #: Size up to which the operator expands the volume automatically, by 50% each time it is 80% full. The storage
     #: class must allow volume expansion. If omitted, the volume is not expanded automatically.
     max_size: Annotated[str, quantity] = ""
-    #: Name of the StorageClass of the volume. Defaults to the cluster's default class. It cannot be changed, except
+    #: Name of the StorageClass of the volume. Defaults to the chart's or the cluster's. It cannot be changed, except
     #: while the resource is Degraded, and a change never affects an existing volume.
     storage_class_name: Annotated[
         str,

@@ -6,16 +6,18 @@ for the CRDs, and the list lengths to which the operator truncates a status befo
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import (
+    Check,
     choice,
     content_identifier,
     date_time,
     integer,
     items,
     key_identifier,
+    mapping,
     matching,
     section,
     text,
@@ -53,6 +55,7 @@ class Condition:
     message: Annotated[str, text(4096)]
 
 
+Defaults = Annotated[Any, Check(mapping, {"type": "object", "x-kubernetes-preserve-unknown-fields": True})]
 Conditions = Annotated[tuple[Condition, ...], items(section(Condition), 32, unique_by=["type"])]
 
 
@@ -438,6 +441,7 @@ class WorldStatus:
     endpoints: Endpoints | None = None
     #: Tokens, certificate and peer setting that the nodes were given.
     access: AccessStatus | None = None
+    defaults: Defaults = None  #: Values from the chart's worldDefaults that apply to this World.
 
 
 VALIDATOR_PHASES = ("Pending", "Starting", "Syncing", "Voting", "Serving", "Lagging", "Draining", "Suspended", "Failed")
@@ -470,6 +474,7 @@ class ValidatorStatus:
     #: The first 16 proofs that this validator signed conflicting messages, each with both messages. A node serves the
     #: proofs that it holds at /v1/evidence.
     evidence: Annotated[tuple[Evidence, ...], items(section(Evidence), 16, unique_by=["hash"])] = ()
+    defaults: Defaults = None  #: Values from the chart's worldDefaults that apply to this validator.
 
 
 MAX_LISTED_GENERATIONS = 64

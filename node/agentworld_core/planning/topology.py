@@ -108,6 +108,8 @@ class Topology:
     """The fields that a user has edited on implied Validators, and that the World's template overrides."""
     input_revisions: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """A digest of each ConfigMap or Secret entry that a pod template refers to. Only the operator sets it."""
+    defaults: Mapping[str, Mapping[str, object]] = dataclasses.field(default_factory=dict)
+    """The administrator's defaults that apply to each resource, by ``Kind name``. Only the operator sets it."""
 
     former_keys: tuple[str, ...] = ()
     """The names in ``keys`` that no resource declares any more. See ``with_former_governance``."""

@@ -133,9 +133,9 @@ class ModuleBuild:
             if live is not None and label(live, MODULE_WORLD_LABEL) != self.world.name:
                 message = f"the build needs the name of the foreign {live['kind']} {name_of(live)}. Rename that object"
                 return Blocked(reason=reasons.RECONCILE_FAILED, message=message)
-            await self.context.kube.apply(shared)
+            await self.context.kube.apply(self.store.given.stamp(shared))
         metadata = module_metadata(self.world.metadata, name_of(desired), self._module_id)
-        await self.store.ensure(files_config_map(metadata, self.files))
+        await self.store.ensure(self.store.given.stamp(files_config_map(metadata, self.files)))
         try:
             await self.store.ensure(desired)
         except KubernetesError as error:

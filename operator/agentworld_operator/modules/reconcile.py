@@ -41,6 +41,7 @@ from agentworld_core.manifests.statuses import WorldModuleStatus
 from agentworld_operator.errors import KubernetesError, WriteBlocked, describe_error
 from agentworld_operator.modules.build import ModuleBuild
 from agentworld_operator.modules.store import ModuleStore, files_config_map, module_metadata
+from agentworld_operator.plan.defaults import world_with_defaults
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, condition_of, post_event, proposal_events
 from agentworld_operator.reconcile.governed import (
@@ -97,9 +98,10 @@ class _Reconcile:
     def __init__(self, context: Context, raw_world: Object, *, world: World, access: LedgerAccess | None):
         self._context = context
         self._raw_world = raw_world
-        self._world = world
+        defaults = context.settings.world_defaults
+        self._world = world_with_defaults(world, defaults, raw_world)
         self._access = access
-        self._store = ModuleStore(context.kube, metadata_of(raw_world))
+        self._store = ModuleStore(context.kube, metadata_of(raw_world), given=defaults.metadata_for(raw_world))
         self._module_ids: dict[str, str] = {}  # by the name of the WorldModule
 
     async def run(self, resources: Sequence[Object]) -> float | None:

@@ -18,6 +18,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.resources import objects
+from agentworld_operator.resources.given_metadata import GivenMetadata
 from agentworld_operator.resources.module_records import MODULE_LABEL, MODULE_WORLD_LABEL, record_name, recorded_ids
 from agentworld_operator.resources.objects import Object, data_of, is_deleting, label, name_of, to_base64, uid_of
 
@@ -77,9 +78,10 @@ class ModuleStore:
     Pods and ConfigMaps are temporary: ``delete_unused`` deletes the ones that this reconcile has not asked for.
     """
 
-    def __init__(self, kube: KubernetesApi, world: Metadata):
+    def __init__(self, kube: KubernetesApi, world: Metadata, *, given: GivenMetadata):
         self._kube = kube
         self._world = world
+        self.given = given
         self._objects: dict[str, dict[str, Object]] = {}
         self._used_names: set[str] = set()
 
@@ -131,7 +133,7 @@ class ModuleStore:
         metadata, secrets = module_metadata(self._world, name, module_id), self._objects["Secret"]
         if name not in secrets:
             secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
-            secrets[name] = await self._kube.create(secret)
+            secrets[name] = await self._kube.create(self.given.stamp(secret))
         elif data or objects.owner_of(secrets[name]) != self._world.uid:  # an adopted World has a new uid
             metadata["resourceVersion"] = secrets[name]["metadata"]["resourceVersion"]
             patch = {"metadata": metadata, "data": data}

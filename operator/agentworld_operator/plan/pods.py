@@ -11,7 +11,7 @@ from typing import Any
 
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.manifests.fields import as_manifest
-from agentworld_core.manifests.pod_template import PodTemplate
+from agentworld_core.manifests.pod_template import PodTemplate, VolumeSpec
 from agentworld_core.manifests.pod_volumes import ExtraMount, ExtraVolume
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
@@ -30,6 +30,7 @@ from agentworld_operator.plan.pod_state import (
     requests_of,
 )
 from agentworld_operator.resources import objects
+from agentworld_operator.resources.given_metadata import GivenMetadata
 from agentworld_operator.resources.objects import (
     NODE_ID,
     REQUESTED_RESOURCES,
@@ -106,10 +107,14 @@ def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
     if template.storage.storage_class_name:
         spec["storageClassName"] = template.storage.storage_class_name
     meta = metadata(topology.world.metadata, name, component="validator", validator=node.name)
-    meta["labels"] = {**template.storage.labels, **meta["labels"]}
-    meta["annotations"] = {**template.storage.annotations, **meta["annotations"]}
     meta["annotations"][REQUESTED_STORAGE] = f"{template.storage.storage_class_name}/{template.storage.size}"
-    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": meta, "spec": spec}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": meta, "spec": spec}
+    return claim_metadata(template.storage).stamp(claim)
+
+
+def claim_metadata(storage: VolumeSpec) -> GivenMetadata:
+    """Return the labels and annotations that a template gives to a volume claim."""
+    return GivenMetadata(labels=storage.labels, annotations=storage.annotations, overwrites=True)
 
 
 def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:

@@ -14,6 +14,7 @@ from typing import Any
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.errors import AlreadyExists, KubernetesError
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.resources.given_metadata import NOTHING_GIVEN, GivenMetadata
 from agentworld_operator.resources.objects import (
     APPLIED_HASH,
     COMPONENT_LABEL,
@@ -76,7 +77,12 @@ class Applier:
     One object that cannot be written does not end the reconcile. ``foreign`` lists the objects of other owners that are
     in the way, and ``refused`` has a message for each write that the API server has rejected. Transient errors are
     raised.
+
+    Each written object gets the labels and annotations in ``given``.
     """
+
+    TEMPLATED_KINDS = ("Pod", "PersistentVolumeClaim")
+    """The kinds that get the given labels and annotations through a template of the World instead."""
 
     def __init__(
         self,
@@ -84,11 +90,14 @@ class Applier:
         world: Metadata,
         children: Mapping[str, Mapping[str, Object]],
         applied_versions: AppliedVersions,
+        *,
+        given: GivenMetadata = NOTHING_GIVEN,
     ):
         self._kube = kube
         self._world = world
         self._applied_versions = applied_versions
         self._retain = False
+        self.given = given
         self.children = {kind: dict(objects) for kind, objects in children.items()}
         self.foreign: list[str] = []
         self.refused: list[str] = []
@@ -115,7 +124,7 @@ class Applier:
 
         Return None if the object is foreign or being deleted, or if the API server rejects it.
         """
-        desired = with_owner(desired, self._world, retain=self._retain)
+        desired = self._complete(desired)
         # Comparing fields cannot detect that we have dropped a field since the last apply, but comparing hashes can.
         annotations = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
         desired = {**desired, "metadata": {**desired["metadata"], "annotations": annotations}}
@@ -134,6 +143,9 @@ class Applier:
                     self._applied_versions.remember(live)
                     return live
                 log.info("%s %s was modified by another client, reverting the change", kind, name)
+            # The apply replaces the record of the given keys, but does not remove a key that a patch has set.
+            if patch := self.given.patch_for(live):
+                await self.try_patch(live, {"metadata": patch})
         return await self._write(desired, create=False)
 
     async def create(self, desired: Object) -> Object | None:
@@ -148,7 +160,7 @@ class Applier:
                 return live
             self._record_foreign(live)
             return None
-        return await self._write(with_owner(desired, self._world, retain=self._retain), create=True)
+        return await self._write(self._complete(desired), create=True)
 
     async def is_taken(self, kind: str, name: str) -> bool:
         """Return whether an object that does not belong to this World already has this name.
@@ -217,6 +229,10 @@ class Applier:
             version = current["metadata"].get("resourceVersion")
             patch = {"metadata": {"resourceVersion": version, "annotations": {key: None}}}
             await self._kube.patch(kind, namespace, name, patch)
+
+    def _complete(self, desired: Object) -> Object:
+        desired = with_owner(desired, self._world, retain=self._retain)
+        return desired if desired["kind"] in self.TEMPLATED_KINDS else self.given.stamp(desired)
 
     async def _write(self, desired: Object, *, create: bool) -> Object | None:
         kind, name = desired["kind"], name_of(desired)

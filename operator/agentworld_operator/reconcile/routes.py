@@ -80,7 +80,7 @@ async def _record_original_hosts(scope: WorldScope, genesis_hash: str, *, wanted
 async def _ensure_route(scope: WorldScope, kind: str, desired: Object | None) -> list[str]:
     # A name conflict in the World's own Applier would keep the operator from creating pods.
     context, existing = scope.context, {kind: scope.applier.children[kind]}
-    applier = Applier(context.kube, scope.world.metadata, existing, context.applied_versions)
+    applier = Applier(context.kube, scope.world.metadata, existing, context.applied_versions, given=scope.applier.given)
     if desired is None:
         await applier.prune(kind, keep=())
         return []

@@ -1,4 +1,4 @@
-"""Reconcile the PersistentVolumeClaims of validators: create, expand and relabel them, and abandon unreachable ones.
+"""Reconcile the PersistentVolumeClaims of validators: create and expand them, and abandon unreachable ones.
 
 A volume may be bound to one machine, so its pod cannot be scheduled if that machine is lost. If the other validators
 have all blocks, the operator deletes the claim after a timeout, and the validator syncs onto a new volume.
@@ -23,7 +23,6 @@ from agentworld_operator.reconcile.stranded import find_stranded_since_ms, has_r
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
     REQUESTED_STORAGE,
-    TEMPLATE_KEYS,
     Object,
     annotation,
     bytes_of,
@@ -73,7 +72,7 @@ class VolumeResult:
 async def ensure_volume(
     scope: WorldScope, node: NodePlan, status: NodeStatus | None, *, others_have_all: bool
 ) -> VolumeResult:
-    """Create a validator's PersistentVolumeClaim, or resize, relabel or delete the existing one.
+    """Create a validator's PersistentVolumeClaim, or resize or delete the existing one.
 
     An unreachable volume is abandoned only if ``others_have_all``: the other nodes have a quorum and all blocks.
     """
@@ -109,7 +108,6 @@ async def _reconcile_claim(
                 return VolumeResult(abandoned_claim=name_of(claim))
 
     growth = await _grow(scope, node, claim, status)
-    await _sync_metadata(scope, node, claim)
     patched_claim = scope.applier.children["PersistentVolumeClaim"][name_of(claim)]
     resize_deadline_ms = await _track_resize(scope, patched_claim)
     is_overdue = resize_deadline_ms is not None and scope.now_ms >= resize_deadline_ms
@@ -205,26 +203,6 @@ def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> VolumeR
         " claim is gone"
     )
     return VolumeResult(problem=(reasons.VOLUME_STUCK, message))
-
-
-async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> None:
-    """Set the template's labels and annotations on a claim, and remove the ones that the template has dropped.
-
-    Two annotations on the claim list the keys that came from the template, so that keys of other owners are left alone.
-    """
-    storage = scope.topology.validator(node.name).spec.storage
-    patch: dict[str, dict[str, str | None]] = {"labels": {}, "annotations": {}}
-    for kind, desired in (("labels", storage.labels), ("annotations", storage.annotations)):
-        current, keys_annotation = claim["metadata"].get(kind) or {}, f"{TEMPLATE_KEYS}-{kind}"
-        dropped = [
-            key for key in annotation(claim, keys_annotation).split(",") if key in current and key not in desired
-        ]
-        patch[kind] |= dict.fromkeys(dropped)
-        patch[kind] |= {key: value for key, value in desired.items() if current.get(key) != value}
-        if annotation(claim, keys_annotation) != ",".join(sorted(desired)):
-            patch["annotations"][keys_annotation] = ",".join(sorted(desired)) or None
-    if any(patch.values()):
-        await scope.applier.try_patch(claim, {"metadata": patch})
 
 
 def _resize_patch(size: str) -> Object:

@@ -35,6 +35,7 @@ from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
 from agentworld_core.planning.topology import with_former_governance
+from agentworld_operator.plan.defaults import with_defaults
 from agentworld_operator.plan.edits import plan_with_records, read_records
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, with_gateway_count
 from agentworld_operator.plan.kube_nodes import termination_deadline_ms
@@ -60,6 +61,7 @@ from agentworld_operator.reconcile.events import condition_of, post_world_event
 from agentworld_operator.reconcile.evidence import collect_evidence
 from agentworld_operator.reconcile.former_worlds import recheck_bucket
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
+from agentworld_operator.reconcile.given_metadata import sync_given_metadata
 from agentworld_operator.reconcile.implied import ensure_implied_resources, record_edits
 from agentworld_operator.reconcile.ledger_access import build_ledger_access
 from agentworld_operator.reconcile.membership import (
@@ -107,7 +109,8 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     snapshot = await read_world(context.kube, raw_world)
     context.forget_deleted(snapshot)
     snapshot = await report_terminations(context, snapshot)
-    applier = Applier(context.kube, metadata_of(raw_world), snapshot.children, context.applied_versions)
+    given = context.settings.world_defaults.metadata_for(raw_world)
+    applier = Applier(context.kube, metadata_of(raw_world), snapshot.children, context.applied_versions, given=given)
     # This comes before validation, because a paused or invalid World can be deleted at any moment, too.
     await applier.set_owners(retain=_should_retain_data(applier, raw_world))
     access_secrets = {}
@@ -141,6 +144,9 @@ def _plan_scope(context: Context, snapshot: ApiSnapshot, applier: Applier) -> Wo
         world = with_gateway_count(world, applier.get_owned("Deployment", objects.follower_name(world.name, "gateway")))
     records = read_records(applier.owned("Secret").values())
     topology = plan_with_records(world, snapshot.validators, snapshot.keys, records=records)
+    topology = with_defaults(
+        topology, context.settings.world_defaults, raw_world=snapshot.raw_world, raw_validators=snapshot.raw_validators
+    )
     topology = with_former_governance(topology, find_governance_names(context, applier, world.name))
     topology = with_addresses(topology, applier.owned("Service"))
     return WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
@@ -158,6 +164,8 @@ async def _reconcile_valid_world(
     scope = dataclasses.replace(scope, topology=with_input_revisions(topology, referenced))
     # If this is False, the steps change nothing but the status.
     acting = not (world.spec.paused or scope.topology.problems or adoption.blocker)
+    if acting:
+        await sync_given_metadata(scope)
 
     # 3. Create the prerequisites of the nodes. The keys and identities come first, because the genesis lists them.
     overruled_fields = await ensure_implied_resources(scope) if acting else None

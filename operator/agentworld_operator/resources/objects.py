@@ -57,11 +57,6 @@ FORMER_WORLDS, UNCHECKED = "agentworld.dev/former-worlds", "unchecked"
 """Annotation on the genesis ConfigMap with the other worlds in the bucket, and its value until they are listed."""
 INSTANCE, RESTORED = "agentworld.dev/instance", "restored"
 """Annotation with the record of ``reconcile.instance``, and its value until a restored genesis gets that record."""
-TEMPLATE_KEYS = "agentworld.dev/given"
-"""Prefix of two annotations on volume claims, which end in ``-labels`` and ``-annotations``.
-
-They list the keys that were copied from the storage template, so that a key can be removed when the template drops it.
-"""
 # Annotation of releases up to 0.4.0 on a volume claim, with the storage class that the user chose.
 CHOSEN_CLASS = "agentworld.dev/storage-class"
 # Annotation on pods that changes with their mounted files, which makes the kubelet refresh the files immediately.

@@ -64,6 +64,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
             "pod": node.name if facts.pod(node.name).exists else "",
             **_reported_fields(facts, status, before),
             "evidence": evidence_rows(facts, before.get("evidence") or [], validator_id=node.node_id),
+            "defaults": facts.topology.defaults.get(f"Validator {node.name}"),
         },
     )
     last_seen = before.get("lastSeenTime")

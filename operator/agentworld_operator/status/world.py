@@ -78,6 +78,7 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "storage": _storage_status(facts, before.get("storage") or {}),
             "endpoints": _endpoints(facts),
             "access": facts.access_status,
+            "defaults": facts.topology.defaults.get(f"World {world.name}"),
             "limitsCheckpoint": facts.limits.checkpoint,
         },
     )

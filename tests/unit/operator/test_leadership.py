@@ -13,6 +13,7 @@ from agentworld_operator.errors import LASTING_REJECTIONS, KubernetesError, NotL
 from agentworld_operator.kept_lease import RETRY_SECONDS, KeptLease
 from agentworld_operator.leadership import Leadership
 from agentworld_operator.queue import Priority
+from agentworld_operator.resources.given_metadata import NOTHING_GIVEN
 from agentworld_operator.settings import Settings
 from tests.effort import few_of
 from tests.unit.operator.fake_kube import FakeKube
@@ -89,7 +90,7 @@ class UnelectedOperator:
     """An operator without an election, which renews the Lease of the namespace all the time."""
 
     def __init__(self, kube: FakeKube, name: str, clock: Clock):
-        self.lease = KeptLease(kube, NAMESPACE, LEASE, identity=f"system/{name}", clock=clock)
+        self.lease = KeptLease(kube, NAMESPACE, LEASE, identity=f"system/{name}", clock=clock, given=NOTHING_GIVEN)
 
     async def turn(self, *, wanted: bool = True, **_: bool) -> bool:
         await self.lease.read()

@@ -55,7 +55,8 @@ spec:
       livenessProbe: {exec: {command: ["true"]}, initialDelaySeconds: 3600, periodSeconds: 3600}
       readinessProbe: {exec: {command: ["true"]}, initialDelaySeconds: 3600, periodSeconds: 600}
       resources:
-        {{- toYaml .Values.operator.resources | nindent 8 }}
+        {{- $requests := dict "cpu" "50m" "memory" "64Mi" }}
+        {{- toYaml (merge (dict "requests" $requests) (deepCopy .Values.operator.resources)) | nindent 8 }}
       securityContext:
         {{- include "agent-world.containerSecurityContext" . | nindent 8 }}
       volumeMounts:
