@@ -32,6 +32,10 @@ def ended(reason: str, seconds: int) -> Samples:
     return {f"agentworld_operator_termination_timestamp_seconds{{{labels}}}": seconds}
 
 
+def in_each(titles: tuple[str, ...], rows: Samples) -> dict[str, Samples]:
+    return dict.fromkeys(titles, rows)
+
+
 LEADER: Samples = {"agentworld_operator_leader": 1}
 CHECKED = LEADER | {f"agentworld_operator_restarts{{{WORLD}}}": 0}
 READY = CHECKED | condition("Ready", "True") | condition("Degraded", "False")
@@ -72,13 +76,13 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
     ),
     "a node has just started, and has not reached its bucket": (
         READY | node(storage_full=0, bucket_age_seconds=1),
-        {**dict.fromkeys(PER_POD, {POD: UNKNOWN}), "Backup age": {WORLD: UNKNOWN}},
+        {**in_each(PER_POD, {POD: UNKNOWN}), "Backup age": {WORLD: UNKNOWN}},
     ),
     "a node does not answer": (
         READY | {f"up{NODE}": 0},
         {
             "Unwell Worlds": {f'{WORLD},reason="NodesNotScraped"': UNKNOWN},
-            **dict.fromkeys(PER_POD, {POD: UNKNOWN}),
+            **in_each(PER_POD, {POD: UNKNOWN}),
             "Backup age": {WORLD: UNKNOWN},
         },
     ),
@@ -86,7 +90,7 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
         READY,
         {
             "Unwell Worlds": {f'{WORLD},reason="NodesNotScraped"': UNKNOWN},
-            **dict.fromkeys((*PER_POD, "Backup age"), {WORLD: UNKNOWN}),
+            **in_each((*PER_POD, "Backup age"), {WORLD: UNKNOWN}),
         },
     ),
     "no operator": (
@@ -96,14 +100,14 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
                 f'{WORLD},reason="NotReportedByOperator"': UNKNOWN,
                 'reason="OperatorNotScraped"': UNKNOWN,
             },
-            **dict.fromkeys(("Restarts", "Kills and evictions"), {WORLD: UNKNOWN}),
+            **in_each(("Restarts", "Kills and evictions"), {WORLD: UNKNOWN}),
         },
     ),
     "a new operator": (
         LEADER | condition("Ready", "Unknown") | HEALTHY,
         {
             "Unwell Worlds": {f'{WORLD},condition="Ready",reason="NotCheckedYet"': UNKNOWN},
-            **dict.fromkeys(("Restarts", "Kills and evictions"), {WORLD: UNKNOWN}),
+            **in_each(("Restarts", "Kills and evictions"), {WORLD: UNKNOWN}),
         },
     ),
     "reconciles fail": (
@@ -116,7 +120,7 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
     ),
     "hibernated": (
         CHECKED | condition("QuorumAvailable", "False", "Hibernated") | condition("Moving", "False", "Hibernated"),
-        {"Unwell Worlds": {"": 0}, **dict.fromkeys((*PER_POD, "Backup age"), {WORLD: HIBERNATED})},
+        {"Unwell Worlds": {"": 0}, **in_each((*PER_POD, "Backup age"), {WORLD: HIBERNATED})},
     ),
     "nothing is scraped": ({}, {"Unwell Worlds": {'reason="OperatorNotScraped"': UNKNOWN}, "Kills and evictions": {}}),
 }

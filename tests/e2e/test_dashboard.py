@@ -40,6 +40,7 @@ for _ in range(100):
         os._exit(0)
     time.sleep(0.1)
 """
+FILL_TMP = "import os; os.posix_fallocate(os.open('/tmp/large', os.O_CREAT | os.O_RDWR), 0, 2**29)"
 DISK_USAGE = "import shutil; disk = shutil.disk_usage('/data'); print(disk.used / (disk.used + disk.free))"
 NODE_MEMORY = "import re; print(re.search(r'RssAnon:\\s+(\\d+)', open('/proc/1/status').read())[1])"
 
@@ -143,9 +144,7 @@ def check_oom_kill(dashboard: Dashboard) -> None:
 def check_eviction(dashboard: Dashboard) -> None:
     """Exceed the size limit of /tmp, for which the kubelet evicts the pod."""
     running = dashboard.running
-    dashboard.run_python(
-        "w-1", "import os; os.posix_fallocate(os.open('/tmp/large', os.O_CREAT | os.O_RDWR), 0, 2**29)"
-    )
+    dashboard.run_python("w-1", FILL_TMP)
     running.wait_reasons("PodEvicted")
     dashboard.wait_alert("NodeEvicted", "w-1")
     expected = {"w-1 OutOfMemory", "w-1 PodEvicted"}
