@@ -3,8 +3,8 @@
 The API server stores values that are nested 10,000 levels deep, and Python's decoder fails at about 1,000. A value just
 below that limit would be decoded, and then fail any code that copies, compares or prints it. Everything below
 ``MAX_DEPTH`` is therefore cut off before decoding. No valid manifest comes near that depth. A spec that was cut is
-still too deep for its validation, which reports InvalidSpec on that resource. The operator does not read the other
-fields that can be so deep, such as ``managedFields``.
+still too deep for its validation, which reports InvalidSpec on that resource. Of the other fields that can be so
+deep, the operator reads only the first levels of ``managedFields``.
 """
 
 from __future__ import annotations

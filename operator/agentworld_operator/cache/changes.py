@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from agentworld_control import conditions as reasons
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.kube import OWN_KINDS
+from agentworld_operator.plan.ownership import relevant_managers
 from agentworld_operator.queue import Priority
 from agentworld_operator.resources.objects import label
 from agentworld_operator.resources.status import conditions_of
@@ -50,6 +51,8 @@ def relevant_part(kind: str, obj: Mapping[str, Any]) -> object:
     if kind == "Lease":
         spec = obj.get("spec") or {}
         return common, spec.get("holderIdentity"), spec.get("leaseTransitions")
+    # A manifest that repeats the value of a patch changes nothing but its manager.
+    common.append(relevant_managers(obj))
     # If a user removes the status, it must be written again. The API server leaves its default in its place.
     return common, metadata.get("generation"), bool((obj.get("status") or {}).keys() - {"observedGeneration"})
 

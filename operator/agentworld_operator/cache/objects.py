@@ -2,7 +2,8 @@
 
 An object arrives by three routes, in any order: a watch event, a list, or the response to one of our writes. The cache
 keeps the newest version, so that a reconcile always sees the writes of the previous one. Objects are stored serialized
-and without their ``managedFields``, which takes a tenth of the memory and gives each reader its own copy.
+and with only the ``managedFields`` that a reconcile reads, which takes a tenth of the memory and gives each reader its
+own copy.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_operator.cache.changes import OnChange, WorldKey, priority_of, relevant_part, world_of
 from agentworld_operator.kube import OWN_KINDS
+from agentworld_operator.plan.ownership import relevant_managers
 from agentworld_operator.queue import Priority
 from agentworld_operator.resources.objects import Object, name_of, uid_of, version_of
 
@@ -40,6 +42,8 @@ class _Tombstone(NamedTuple):
 def pack(obj: Mapping[str, Any]) -> bytes:
     """Serialize an object for a cache."""
     metadata = {field: value for field, value in obj["metadata"].items() if field != "managedFields"}
+    if managers := relevant_managers(obj):
+        metadata["managedFields"] = managers
     return marshal.dumps({**obj, "metadata": metadata})
 
 

@@ -24,23 +24,18 @@ from agentworld_core.manifests.member_specs import RevokedSpec
 from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Metadata, Validator, World
 from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world
 from agentworld_operator.decoding import decode_json
+from agentworld_operator.plan.ownership import EDITABLE_FIELDS, without_applied
 from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, data_of, label, metadata, name_of, to_base64
 
 log = logging.getLogger(__name__)
 
 _Member = TypeVar("_Member", Validator, MembershipKey)
 
-_EDITABLE_FIELDS = {
-    "Validator": ("weight", "roles", "identity", "suspend", "drain"),
-    "MembershipKey": ("generation", "rotation", "secretRef", "publicKey", "revoked"),
-}
-_MANIFEST_MARKS = (
-    "kubectl.kubernetes.io/last-applied-configuration",
-    "argocd.argoproj.io/tracking-id",
-    "kustomize.toolkit.fluxcd.io/name",
-    "meta.helm.sh/release-name",
-)
-"""The annotations and labels that tools leave on a resource to which they have applied a manifest."""
+EDITS_RESTORED = "agentworld.dev/edits-restored"
+"""The annotation of a Validator that was generated again and has received the edits in its record."""
+
+_IRREVERSIBLE_FIELDS = ("identity", "generation", "publicKey", "revoked")
+"""The fields that outlive a pruned manifest, because the former identity or key is gone, or must not return."""
 _COMPONENT = "edits"
 _ENTRY = "edits.json"
 
@@ -52,7 +47,7 @@ class EditRecord:
     kind: str
     name: str
     uid: str = ""
-    """The UID of the resource that has these edits. A resource with another UID has yet to receive them."""
+    """The UID of the resource that was edited first. Another one has the edits once it has ``EDITS_RESTORED``."""
 
     fields: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The edited fields of a generated resource, in the notation of a manifest."""
@@ -65,6 +60,10 @@ class EditRecord:
         """Whether there is nothing to keep."""
         return not self.fields and not self.unsigned
 
+    def is_missing_from(self, resource: Metadata) -> bool:
+        """Return whether a resource has yet to receive these edits."""
+        return not (self.uid and self.uid == resource.uid) and EDITS_RESTORED not in resource.annotations
+
 
 Records = Mapping[tuple[str, str], EditRecord]
 """The records of a World, by the kind and the name of their resource."""
@@ -74,23 +73,37 @@ def edited_fields(resource: Validator | MembershipKey) -> dict[str, Any]:
     """Return the fields that a user has set on a generated resource. A resource with a manifest has none."""
     if resource.metadata.labels.get(IMPLIED_LABEL) != "true":
         return {}
-    editable = _EDITABLE_FIELDS[type(resource).__name__]
+    editable = EDITABLE_FIELDS[type(resource).__name__]
     return {name: value for name, value in as_manifest(resource.spec).items() if name in editable}
 
 
-def has_applied_manifest(resource: Validator) -> bool:
-    """Return whether a manifest has been applied over a generated resource, so that a prune may delete it."""
-    return any(mark in resource.metadata.annotations or mark in resource.metadata.labels for mark in _MANIFEST_MARKS)
+def patched_fields(resource: Validator | MembershipKey, stored: Object | None) -> dict[str, Any]:
+    """Return the edited fields that must outlive a resource. Those of an applied manifest end when it is pruned."""
+    fields = edited_fields(resource)
+    if not fields or stored is None:
+        return fields
+    kept = without_applied(fields, stored) | {name: fields[name] for name in _IRREVERSIBLE_FIELDS if name in fields}
+    if kept != fields:
+        try:
+            read_spec(type(resource.spec), {**_fixed_fields(resource), **kept})
+        except InvalidField:
+            # The patch of a section needs the manifest's part of it, as the end of a window needs its start.
+            return {name: value for name, value in kept.items() if value == fields[name]}
+    return kept
 
 
-def edited_manifest(resource: Validator | MembershipKey) -> Object:
+def _fixed_fields(resource: Validator | MembershipKey) -> dict[str, Any]:
+    names = ("world", "purpose", "validator")
+    return {name: value for name, value in as_manifest(resource.spec).items() if name in names}
+
+
+def edited_manifest(resource: Validator | MembershipKey, stored: Object | None) -> Object:
     """Build the manifest of a generated resource for the key backup, without the World's pod template."""
-    fixed = {name: value for name, value in as_manifest(resource.spec).items() if name in ("purpose", "validator")}
     return {
         "apiVersion": API_VERSION,
         "kind": type(resource).__name__,
         "metadata": {"name": resource.name, "labels": {IMPLIED_LABEL: "true", WORLD_LABEL: resource.spec.world}},
-        "spec": {"world": resource.spec.world, **fixed, **edited_fields(resource)},
+        "spec": {**_fixed_fields(resource), **patched_fields(resource, stored)},
     }
 
 
@@ -157,7 +170,7 @@ def plan_with_records(
 def _with_edits(resource: _Member, records: Records) -> _Member:
     """Return a generated resource with the recorded edits that it has yet to receive."""
     record = records.get((type(resource).__name__, resource.name))
-    if record is None or (record.uid and record.uid == resource.metadata.uid):
+    if record is None or not record.is_missing_from(resource.metadata):
         return resource
     try:
         spec = read_spec(type(resource.spec), {**record.fields, **as_manifest(resource.spec)})

@@ -17,7 +17,7 @@ from agentworld_core.planning.node_config import SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.plan.edits import edited_manifest
 from agentworld_operator.plan.files import read_settings
-from agentworld_operator.reconcile.implied import edits_to_keep
+from agentworld_operator.reconcile.implied import edits_to_keep, stored_resource
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
@@ -37,7 +37,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
     resources = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
     manifests = [strip_to_manifest(resource) for resource in resources if label(resource, IMPLIED_LABEL) != "true"]
     planned: list[Validator | MembershipKey] = [*topology.validators, *topology.keys]
-    manifests += [edited_manifest(item) for item in planned if edits_to_keep(scope, item)]
+    manifests += [edited_manifest(item, stored_resource(scope, item)) for item in planned if edits_to_keep(scope, item)]
     backup = KeyBackup(
         manifests=manifests,
         keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},

@@ -7,6 +7,8 @@ the supervisor for a single machine uses too.
 
 from __future__ import annotations
 
+import dataclasses
+
 from agentworld_client.nodes.status import height_to_have
 from agentworld_control.membership import reconcile_membership
 from agentworld_control.membership_result import MembershipResult, Observation
@@ -86,7 +88,11 @@ async def advance_membership(
         ],
     )
     previous = scope.context.membership.get(genesis_result.genesis_hash)
+    known_refusals = len(scope.applier.refused)
     result = await reconcile_membership(scope.backend, membership_input, acting=acting, before=previous)
+    if len(scope.applier.refused) > known_refusals:
+        # An immediate follow-up would repeat the rejected write every second, for as long as a quota is full.
+        result = dataclasses.replace(result, moved=False)
     if result.directory is not None:
         scope.context.membership[genesis_result.genesis_hash] = result
     return result

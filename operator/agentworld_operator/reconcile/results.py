@@ -18,6 +18,7 @@ from agentworld_operator.reconcile.access import AccessResult
 from agentworld_operator.reconcile.adoption import AdoptionResult
 from agentworld_operator.reconcile.declaration import check_declaration
 from agentworld_operator.reconcile.genesis import GenesisResult
+from agentworld_operator.reconcile.implied import find_unstored
 from agentworld_operator.reconcile.membership import kept_key_ids
 from agentworld_operator.reconcile.redelivery import RedeliveryResult
 from agentworld_operator.reconcile.releases import ReleaseHold
@@ -105,6 +106,7 @@ def assemble_facts(
         lease_holders=cluster.redelivery_holders,
         now_ms=scope.now_ms,
     )
+    may_lack_records = scope.applier.refused or scope.applier.foreign or results.adoption.blocker
     return WorldFacts(
         topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
@@ -122,6 +124,7 @@ def assemble_facts(
         card=results.card or "",
         # Keys and members
         stored_keys=scope.backend.stored_keys,
+        unstored_edits=find_unstored(scope, nodes.membership) if may_lack_records else {},
         peer_ids=scope.backend.peer_ids,
         lost_keys={**results.key_errors, **results.genesis.config_map_errors, **identity_errors},
         kept_key_ids=kept_key_ids(scope),

@@ -50,6 +50,8 @@ class WorldFacts(ObservedWorld):
     """A message about a former world or restored data that was found too late to be used, or an empty string."""
     restore_findings: tuple[Condition, ...] = ()
     """The conditions for settings in ``spec.restore`` that the world contradicts, or that cannot have an effect."""
+    unstored_edits: Mapping[tuple[str, str], str] = dataclasses.field(default_factory=dict)
+    """The resources whose edits are not in their records, by kind and name, each with the refusal if there is one."""
     module_errors: tuple[InvalidField, ...]
     """The errors in the modules or the initial state that keep the genesis from being created."""
     changed_artifacts: tuple[str, ...]

@@ -20,6 +20,7 @@ from agentworld_operator.resources.status import fit_to_schema, without_empty
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import key_progress
+from agentworld_operator.status.unstored import report_unstored, withhold_generation
 from agentworld_util.clock import timestamp
 from agentworld_util.text import listing
 
@@ -49,13 +50,14 @@ def key_status(
     deadline_ms = keep_deadline(status.get("progressDeadline"), now_ms=facts.now_ms) if wait is not None else None
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded_condition(facts, key, generations, overdue=overdue, referenced_key_id=referenced_key_id)
-    conditions = [ready, rotating, revocations, degraded]
+    conditions = [ready, rotating, revocations, report_unstored(facts, stored, degraded)]
     progress = key_progress(facts, conditions, wait=wait)
     next_rotation_at_ms = _schedule(facts).next_ms.get(key.name)
     result = fit_to_schema(
         MembershipKeyStatus,
         {
             **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
+            **withhold_generation(facts, stored),
             **_active_key_fields(facts, key, active, status),
             "keys": rows,
             "nextRotationTime": timestamp(next_rotation_at_ms) if next_rotation_at_ms is not None else "",

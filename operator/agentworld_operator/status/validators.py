@@ -20,6 +20,7 @@ from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import validator_progress
+from agentworld_operator.status.unstored import report_unstored, withhold_generation
 from agentworld_util.clock import timestamp
 
 _UNRESPONSIVE_ADVICE = (
@@ -45,6 +46,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     advice = facts.cluster.dead_node_advice.get(node.name, "")
     ready = ready if ready.status == TRUE else append_advice(ready, advice)
     degraded = append_advice(degraded, advice) if degraded.status == TRUE else degraded
+    degraded = report_unstored(facts, stored, degraded)
     progress = validator_progress(facts, node, ready=ready, degraded=degraded)
     progress = progress_with_advice(progress, facts.cluster.dead_node_advice)
     conditions = [
@@ -58,6 +60,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
         ValidatorStatus,
         {
             **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
+            **withhold_generation(facts, stored),
             "phase": phase,
             "peerId": facts.membership.peer_ids.get(node.name, ""),
             "publicKey": active.entry.public_key.hex() if active else "",
