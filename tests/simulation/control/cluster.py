@@ -23,30 +23,39 @@ from agentworld_core.messages import Directory
 from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
+from agentworld_operator.errors import KubernetesError
 from agentworld_operator.modules import reconcile as modules
 from agentworld_operator.plan.files import read_rekey
 from agentworld_operator.reconcile import bucket, former_worlds, governed
 from agentworld_operator.reconcile.backend import keys_in
+from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.ledger_access import connect_to_ledger
 from agentworld_operator.reconcile.limits import reconcile_limits
+from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.poll import fingerprint, poll_statuses
+from agentworld_operator.reconcile.report import report_failure
 from agentworld_operator.resources.module_records import MODULE_LABEL
 from agentworld_operator.resources.objects import data_of, files_of
+from agentworld_operator.runner import Work
 from agentworld_util.clock import timestamp
 from tests.authority import Authority
 from tests.simulation.control.edits import BACKUP_KEYS, BAD_TAG
+from tests.simulation.control.lagging import LaggingCache
 from tests.simulation.control.ledger import Ledger, submit_to_ledgers
 from tests.simulation.control.plane import SimulatedPlane
+from tests.simulation.control.refusals import Refusal
+from tests.simulation.control.tools import CLIENT_SIDE, PATCH, SERVER_SIDE, applied
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, merged
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator import buckets
-from tests.unit.operator.fake_kube import FakeKube, Killed, Object
+from tests.unit.operator.fake_kube import MANAGED_KINDS, FakeKube, Killed, Object
 from tests.unit.operator.harness import Harness
+from tests.unit.operator.managed_fields import Path, after_update, fields_of
 from tests.unit.operator.slow_nodes import Delays, SlowNodes, prefix_of
 
-LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _DRAFTS = f"{NAME}-unsigned"
 _RESTORED_HEIGHT = 3
+_STEPS_WITH_COMPLETE_CACHE = 2
 
 
 class SimulatedCluster(SimulatedPlane):
@@ -54,6 +63,13 @@ class SimulatedCluster(SimulatedPlane):
 
     def __init__(self, patch: pytest.MonkeyPatch, delays: Delays):
         self.harness = Harness()
+        self.harness.run = self._run
+        self.tool = CLIENT_SIDE
+        self.applied_fields: dict[tuple[int, str], dict[Path, Any]] = {}
+        """The values that a manifest has set, by cluster and by the uid of the resource."""
+        self.refusals: list[Refusal] = []
+        self.cache: LaggingCache | None = None
+        self.stale_reconciles = 0
         self.ledger = Ledger(lambda: self.chain, lambda: self.now_ms)
         self.own_objects: dict[tuple[str, str], Mapping[str, str]] = {}
         self._holders: tuple[Ed25519Signer, ...] = ()
@@ -73,7 +89,7 @@ class SimulatedCluster(SimulatedPlane):
         self.clusters += 1
         self.kube = self.harness.kube = FakeKube()
         self.kube.time = timestamp(self.now_ms)
-        self.kube.read_log = self._read_build_log
+        self.kube.read_log, self.kube.admit = self._read_build_log, self._admit
         self.nodes = self.harness.nodes = SlowNodes(self.kube, delays)
         self.nodes.bad_images = [f"node:{BAD_TAG}"]
         self.restart()
@@ -102,28 +118,41 @@ class SimulatedCluster(SimulatedPlane):
         return {name: obj for (other, _, name), obj in self.kube.objects.items() if other == kind}
 
     def apply(self, manifests: Mapping[Key, Spec]) -> list[Key]:
-        accepted = [key for key, spec in manifests.items() if self._write(key, spec)]
-        for key in accepted:
-            self.annotate(key, LAST_APPLIED, "{}")
-        return accepted
+        return [key for key, spec in manifests.items() if self._apply(key, spec)]
+
+    def _apply(self, key: Key, spec: Spec) -> bool:
+        live = copy.deepcopy(self.resources(key[0]).get(key[1])) or manifest(*key, {})
+        is_managed = key[0] in MANAGED_KINDS
+        if not self._write(key, applied(live, spec, self.tool) if is_managed else {**live, "spec": spec}):
+            return False
+        self.applied_fields[self.clusters, self.kube.read(*key)["metadata"]["uid"]] = fields_of(spec)
+        return True
 
     def patch(self, key: Key, fields: Spec) -> bool:
-        return self._write(key, merged(self.kube.read(*key)["spec"], fields))
+        live = self.kube.read(*key)
+        new = {**live, "spec": merged(live["spec"], fields)}
+        if not self._write(key, after_update(live, new, PATCH) if key[0] in MANAGED_KINDS else new):
+            return False
+        if self.tool == SERVER_SIDE:  # a patch takes a field for good, even if a later one restores its value
+            identity, after = (self.clusters, live["metadata"]["uid"]), fields_of(new["spec"])
+            values = self.applied_fields.get(identity, {})
+            self.applied_fields[identity] = {path: value for path, value in values.items() if after.get(path) == value}
+        return True
 
-    def _write(self, key: Key, spec: Spec) -> bool:
-        """Store a spec unless the API server would refuse it. The supervisor's checks equal the rules of the CRDs."""
+    def _write(self, key: Key, resource: Object) -> bool:
+        """Store a resource unless the API server would refuse it. The supervisor's checks equal the CRDs' rules."""
         live = self.resources(key[0]).get(key[1])
         try:
-            new = parse_manifest(manifest(*key, spec))
+            new = parse_manifest(manifest(*key, resource["spec"]))
         except InvalidManifest:
             return False
         if live is None:
-            self.kube.put(manifest(*key, spec))
+            self.kube.put(resource)
             return True
         removable = [*(live.get("status") or {}).get("unknownKeyIds", [])]
         if check_change(parse_manifest(live), new, unknown_key_ids=removable):
             return False
-        self.kube._store((key[0], "default", key[1]), {**copy.deepcopy(live), "spec": copy.deepcopy(spec)})
+        self.kube._store((key[0], "default", key[1]), copy.deepcopy(resource))
         return True
 
     def delete(self, key: Key) -> bool:
@@ -171,7 +200,7 @@ class SimulatedCluster(SimulatedPlane):
 
     def restart(self) -> None:
         self.harness.restart()
-        self._assigner = KeyAssigner()
+        self._assigner, self.cache = KeyAssigner(), None
         self._seen_version, self._due_ms = -1, 0
 
     def upgrade(self) -> None:
@@ -180,6 +209,9 @@ class SimulatedCluster(SimulatedPlane):
 
     def kill_at_write(self, number: int, *, before: bool) -> None:
         self.kube.kill_at, self.kube.kill_before = len(self.kube.writes) + number, before
+
+    def _admit(self, verb: str, kind: str, _name: str) -> str:
+        return "".join(item.explain(verb, kind, count=len(self.resources(kind))) for item in self.refusals)
 
     def delete_pod(self, name: str) -> None:
         if name in self.resources("Pod"):
@@ -221,12 +253,15 @@ class SimulatedCluster(SimulatedPlane):
         for file, data in old.backups[prefix_of(spec)].sealed.items():
             store.put(f"{genesis_hash}/keys/{file}.age", base64.b64decode(data))
         self.away = ()
+        # A smaller quota lets the restore create only a part of the objects.
+        self.refusals = [dataclasses.replace(item, limit=item.limit * 2 // 3) for item in self.refusals]
         self._start_cluster(old.delays)
         self.nodes.document, self.nodes.chain, self.nodes.height = old.document, old.chain, _RESTORED_HEIGHT
         self.nodes.backups = {prefix: dataclasses.replace(item, height=0) for prefix, item in old.backups.items()}
 
     async def wait_for_genesis(self) -> None:
-        for _ in range(10):
+        for number in range(15):
+            self.refusals = self.refusals if number < 5 else []
             if f"{NAME}-genesis" not in self.resources("ConfigMap"):
                 await self.step()
 
@@ -241,10 +276,19 @@ class SimulatedCluster(SimulatedPlane):
         self.nodes.step()
         self._run_other_controllers()
         self.now_ms += 5_000
+        if self.cache is not None:
+            self.cache.steps -= 1
+            self.cache = self.cache if self.cache.steps > -_STEPS_WITH_COMPLETE_CACHE else None
+            return True
         return self.kube.version != version or self.nodes.is_busy or self.harness.outcome.requeue_seconds == 1
+
+    async def _run(self, work: Work[Any], context: Context) -> Any:
+        return await (work(context) if self.cache is None else self.cache.run(work, context))
 
     async def _is_reconcile_due(self) -> bool:
         outcome = self.harness.outcome
+        if self.cache is not None:
+            return True
         if self.kube.version != self._seen_version or self.now_ms >= self._due_ms or outcome.is_waiting:
             return True
         return fingerprint(await poll_statuses(self.harness.context, outcome.pods)) != outcome.fingerprint
@@ -252,7 +296,13 @@ class SimulatedCluster(SimulatedPlane):
     async def _reconcile(self) -> None:
         self._seen_version, context = self.kube.version, self.harness.context
         self.could_commit_when_polled = self.can_commit()
-        is_complete = await self.harness.reconcile()
+        try:
+            is_complete = await self.harness.reconcile()
+        except KubernetesError as error:
+            await self._report_refusal(error)
+            return
+        is_stale = self.cache is not None and self.cache.is_stale
+        self.stale_reconciles += is_stale
         if self.harness.context is not context:
             self.restart()
             return
@@ -263,8 +313,25 @@ class SimulatedCluster(SimulatedPlane):
                 await self._reconcile_ledger()
             except Killed:
                 self.restart()
+            except KubernetesError as error:
+                self._retry_refused(error)
             else:
-                self.on_reconcile()
+                if not is_stale:  # a status that was computed from an old cache is corrected after the late events
+                    self.on_reconcile()
+
+    def _retry_refused(self, error: KubernetesError) -> None:
+        if not (self.refusals and error.is_rejection):
+            raise error
+        self._due_ms = self.now_ms
+
+    async def _report_refusal(self, error: KubernetesError) -> None:
+        """Handle a reconcile that a refusal has ended, as the controller does once that has lasted for a minute."""
+        self._retry_refused(error)
+        self.harness.outcome = Outcome()
+        try:
+            await report_failure(self.harness.context, "default", NAME, str(error))
+        except Killed:
+            self.restart()
 
     async def _reconcile_ledger(self) -> None:
         context, outcome = self.harness.context, self.harness.outcome

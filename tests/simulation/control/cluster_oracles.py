@@ -15,16 +15,14 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, is_banned
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.resources.status import milliseconds_of
-from tests.simulation.control.cluster import LAST_APPLIED, SimulatedCluster
+from tests.simulation.control.cluster import SimulatedCluster
+from tests.simulation.control.lagging import LaggingCache
 from tests.simulation.control.oracles import Oracles, is_generated, missing_from, require
+from tests.simulation.control.patch_oracles import USER_FIELDS, PatchOracles
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, User
 from tests.unit.operator.harness import Harness
 from tests.unit.operator.slow_nodes import Backup, prefix_of
 
-_USER_FIELDS = {
-    "Validator": {"weight": 1, "roles": ["validator", "storage"], "identity": {}, "suspend": False, "drain": False},
-    "MembershipKey": {"generation": 1, "rotation": {}, "secretRef": {}, "revoked": []},
-}
 _RELOADED_SECTIONS = ("mempool", "sequencer", "storage", "gateway", "network", "logging", "revocation", "replay")
 _COMPARED_KINDS = ("Service", "NetworkPolicy", "PodDisruptionBudget", "Ingress", "HTTPRoute", "Role", "RoleBinding")
 
@@ -34,8 +32,7 @@ class ClusterOracles(Oracles):
 
     def __init__(self, plane: SimulatedCluster, user: User):
         super().__init__(plane, user)
-        self._accepted: dict[Key, tuple[Any, Any, int]] = {}
-        """The identity, parsed spec and number of writes of each generated resource that the operator has seen."""
+        self._patches = PatchOracles(plane, user, self.reached)
         self._converged: dict[str, set[str]] = {}
         """For each revocation that has converged, the validators that did not have it then."""
         self._world: Any = None
@@ -51,7 +48,8 @@ class ClusterOracles(Oracles):
             self._world, self._converged = self._identity(world), {}
         super().check()
         self.reached.update(["restored"] if self.plane.clusters > 1 else [])
-        self._check_generated_resources()
+        self.reached.update(["stale reconcile"] if self.plane.stale_reconciles else [])
+        self._patches.check()
         self._check_backup(world["status"].get("storage", {}))
         self._check_confirmations(world["status"].get("revocations", []))
         self._check_events()
@@ -63,45 +61,6 @@ class ClusterOracles(Oracles):
 
     def _identity(self, resource: Spec) -> Any:
         return self.plane.clusters, resource["metadata"]["uid"]
-
-    def _check_generated_resources(self) -> None:
-        replicas = [f"{NAME}-{number}" for number in range(self.user.spec["validators"]["replicas"])]
-        wanted = {*replicas, *self.plane.resources("Validator")}
-        wanted |= set() if self.user.spec.get("governance", {}).get("keys") else {f"{NAME}-governance"}
-        for kind in _USER_FIELDS:
-            live = self.plane.resources(kind)
-            owned = {key["spec"].get("validator") for name, key in live.items() if not is_generated(key)}
-            for key in [key for key in self._accepted if key[0] == kind and key[1] not in live]:
-                if key[1] not in wanted or key[1] in owned:
-                    del self._accepted[key]
-            for name, resource in live.items():
-                has_manifest = kind == "Validator" and LAST_APPLIED in resource["metadata"].get("annotations", {})
-                if is_generated(resource) and not has_manifest:
-                    self._check_generated((kind, name), resource)
-                else:
-                    self._accepted.pop((kind, name), None)
-
-    def _check_generated(self, key: Key, resource: Spec) -> None:
-        identity, spec = self._identity(resource), parse_manifest(resource).spec
-        former_identity, former, writes = self._accepted.get(key, (identity, spec, 0))
-        is_new = former_identity != identity and writes == self.user.writes[key]
-        if is_new and not (former_identity[0] != identity[0] and self._asks_to_repeat_patches(key)):
-            self.reached["resource generated again"] += 1
-            for field in _USER_FIELDS[key[0]]:
-                old, new = (getattr(item, field.replace("secretRef", "secret_ref")) for item in (former, spec))
-                # A restore starts the validators that were stopped, and the operator may add accepted revocations.
-                is_restored_stop = field == "suspend" and former_identity[0] != identity[0]
-                is_kept = set(old) <= set(new) if field == "revoked" else old == new
-                require(is_kept or is_restored_stop, "KEPT", f"{' '.join(key)} had {field} {old}, and now has {new}")
-        if self.plane.has_seen(resource) or former_identity != identity:
-            self._accepted[key] = identity, spec, self.user.writes[key]
-
-    def _asks_to_repeat_patches(self, key: Key) -> bool:
-        """Return whether a restore has said that it omits a patch, which it may do if governance cannot sign."""
-        keys = self.plane.resources("MembershipKey").values()
-        events = [item for item in self.plane.resources("Event").values() if item["reason"] == "RestoreWarning"]
-        is_named = any(" ".join(key) in item["message"] or " more are not" in item["message"] for item in events)
-        return is_named and any(item["spec"].get("publicKey") for item in keys)
 
     def _check_backup(self, storage: Spec) -> None:
         backup = self.plane.nodes.backups.get(prefix_of(self.user.spec) or "", Backup())
@@ -227,7 +186,7 @@ class ClusterOracles(Oracles):
         has_patches = any(
             item["spec"].get(field, default) != default
             for item in self.plane.resources("Validator").values()
-            for field, default in _USER_FIELDS["Validator"].items()
+            for field, default in USER_FIELDS["Validator"].items()
         )
         if has_patches or self.plane.condition(WORLD, "Progressing").get("reason") == "RolloutPending":
             return
@@ -251,7 +210,9 @@ class ClusterOracles(Oracles):
         for _ in range(2):
             self.plane.skip(300_000)
             self.plane.restart()
+            self.plane.cache = cache = LaggingCache(self.plane.kube)
             await self.plane.wait(1)
+            require(not cache.fresh_reads, "TIDY", "a quiet World is not served from the cache")
         require(
             self.plane.kube.writes[before:] == [], "TIDY", f"a quiet World causes {self.plane.kube.writes[before:]}"
         )

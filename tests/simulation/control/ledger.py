@@ -17,6 +17,7 @@ from agentworld_core.messages import ActionEnvelope, Directory
 from agentworld_core.world.kernel import StepInput, step
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, AgentRecord
+from agentworld_operator.fence import check_fence
 from tests.unit.core.world.agents import empty_world
 from tests.unit.core.world.modules.governed import FakeSandbox, manifest
 
@@ -47,6 +48,7 @@ class Ledger:
         return self._read(AgentRecord.key(agent_id))
 
     def commit(self, actions: Sequence[ActionEnvelope]) -> None:
+        check_fence()
         self.height += 1
         block = StepInput(
             height=self.height,

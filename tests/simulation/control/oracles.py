@@ -17,6 +17,8 @@ ORACLES = {
     "KEYS": "the active directory and every pending one keep a quorum, and governance, whose keys still exist",
     "REPLACED": "nothing that was revoked or replaced is trusted again, unless the user supplies it again",
     "KEPT": "what a user has set survives the deletion of a generated resource, an adoption and a restore",
+    "STORED": "a patch that a status acknowledges is stored outside its resource",
+    "PRUNED": "a pruned manifest is no longer in force, and the next apply has no conflict with the operator",
     "STATUS": "a status that claims the current generation is true of it, and so is an event",
     "CLOSED": "a World that is done admits no client without a token and no unlisted peer, unless it was opened",
     "CONVERGES": "when the edits stop, the World converges, or names a remedy after which it does",

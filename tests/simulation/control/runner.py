@@ -30,6 +30,7 @@ from tests.simulation.control.machine import SimulatedMachine
 from tests.simulation.control.oracles import Oracles, require
 from tests.simulation.control.plane import SimulatedPlane
 from tests.simulation.control.remedies import complaints, follow_remedy
+from tests.simulation.control.tools import CLIENT_SIDE, SERVER_SIDE
 from tests.simulation.control.user import WORLD, User
 from tests.simulation.kernel import Violation
 from tests.unit.operator.slow_nodes import Delays
@@ -86,6 +87,7 @@ def play(
             plane = SimulatedMachine(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY)), "aurora"))
         else:
             plane = SimulatedCluster(patch, delays)
+            plane.tool = SERVER_SIDE if seed % 2 else CLIENT_SIDE
         patch.setattr(time, "time_ns", lambda: plane.now_ms * 1_000_000)
         run = _Run(plane, seed, trace=trace)
         violation = asyncio.run(run.play(replicas, script))

@@ -11,8 +11,9 @@ import pytest
 from tests.chart.crd import FILES, schema
 from tests.effort import few_of
 from tests.simulation.control.bugs import BUGS, SIMULATOR
-from tests.simulation.control.edits import EDITS
+from tests.simulation.control.edits import EDITS, Step
 from tests.simulation.control.fields import EXCLUDED
+from tests.simulation.control.recorded import recorded_steps
 from tests.simulation.control.runner import Bug, shrink, simulate
 from tests.simulation.hash_seeds import outputs_by_hash_seed
 
@@ -21,11 +22,15 @@ REACHED = (
     "agent key ready",
     "backup complete",
     "directory pending",
+    "manifest pruned",
     "module ready",
+    "patch not acknowledged",
+    "patch stored",
     "remedy followed",
     "resource generated again",
     "restored",
     "revocation converged",
+    "stale reconcile",
     *(f"edit {name}" for name in EDITS),
 )
 
@@ -36,6 +41,11 @@ def check_seed(seed: int) -> Counter[str]:
         command = f"{SIMULATOR.repeat_command(seed)} SHRINK=1"
         pytest.fail("\n".join([run.violation, *run.lines, command]), pytrace=False)
     return run.reached
+
+
+def check_steps(seed: int, steps: list[Step]) -> None:
+    run = simulate(seed, steps=steps)
+    assert run.violation is None, "\n".join([run.violation, *run.lines])
 
 
 def fields_in(node: dict[str, Any], path: str) -> Iterator[str]:
@@ -72,24 +82,23 @@ def test_new_sequences_of_edits_violate_no_oracle(new_seed: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [3875658659, 369, 404])
 def test_a_directory_that_cannot_become_active_yet_is_not_signed_again_and_again(seed: int) -> None:
-    check_seed(seed)
+    check_steps(seed, recorded_steps(seed))
 
 
 @pytest.mark.long
 def test_a_revocation_that_meets_a_hibernation_is_not_reported_as_converged() -> None:
-    check_seed(2782255709)
+    check_steps(2782255709, recorded_steps(2782255709))
 
 
 @pytest.mark.slow
 def test_the_rotation_of_a_suspended_validator_names_its_remedy() -> None:
-    check_seed(2619377845)
+    check_steps(2619377845, recorded_steps(2619377845))
 
 
 @pytest.mark.slow
 def test_a_refused_directory_is_not_signed_again_while_a_revoked_validator_leaves_no_quorum() -> None:
     steps = [("go-offline", 6332), ("delete", 437), ("revoke", 8763), ("scale", 4431), ("patch-validator", 8894)]
-    run = simulate(3752786386, steps=steps)
-    assert run.violation is None, "\n".join(run.lines)
+    check_steps(3752786386, steps)
 
 
 @pytest.mark.long

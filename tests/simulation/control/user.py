@@ -147,14 +147,18 @@ class User:
         live = self.plane.resources(key[0]).get(key[1])
         if key in self.git:
             self.commit({key: fields})
-        elif live is not None and self._patch(key, fields):
+            # An apply does not remove what a patch has set beside the manifest.
+            spec = self.plane.resources(key[0]).get(key[1], {}).get("spec")
+            if spec and merged(self.git[key], fields) == self.git[key] and merged(spec, fields) != spec:
+                self.patch(key, fields)
+        elif live is not None and self.patch(key, fields):
             self._undo.append(functools.partial(self._revert, key, {name: live["spec"].get(name) for name in fields}))
 
     def _revert(self, key: Key, fields: Spec) -> None:
         if live := self.plane.resources(key[0]).get(key[1]):
-            self._patch(key, {name: _replacing(live["spec"].get(name), value) for name, value in fields.items()})
+            self.patch(key, {name: _replacing(live["spec"].get(name), value) for name, value in fields.items()})
 
-    def _patch(self, key: Key, fields: Spec) -> bool:
+    def patch(self, key: Key, fields: Spec) -> bool:
         is_accepted = self.plane.patch(key, fields)
         self.writes[key] += is_accepted
         self.notes.append(f"{'patch' if is_accepted else 'refused:'} {' '.join(key)} {fields}")

@@ -3,6 +3,8 @@
 It implements only what the operator relies on: resource versions, watches, server-side apply, merge patches, status,
 finalizers and garbage collection. It is strict about these: a no-op write keeps the resource version, and changes to an
 immutable ConfigMap or a pod spec are rejected. A test can make any write fail or kill the operator.
+
+Validators and MembershipKeys have ``managedFields``. A write without a manager leaves them as they are.
 """
 
 import asyncio
@@ -11,15 +13,19 @@ import copy
 import json
 import marshal
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError
 from agentworld_operator.fence import check_fence
 from agentworld_operator.kube import Page, Query
+from agentworld_operator.resources.objects import MANAGER
+from tests.unit.operator.managed_fields import after_apply, after_update
 
 Object = dict[str, Any]
 Key = tuple[str, str, str]
+
+MANAGED_KINDS = ("Validator", "MembershipKey")
 
 
 class Killed(BaseException):
@@ -43,6 +49,8 @@ class FakeKube:
         self.kill_before = True
         self.forbidden: list[str] = []
         self.why_forbidden = ""
+        self.admit: Callable[[str, str, str], str] = lambda _verb, _kind, _name: ""
+        """Returns why admission refuses a write, or "". Its verb is create, update, status or delete."""
         self.time = "2026-01-01T00:00:00Z"
         self.reads: Counter[str] = Counter()
         """The number of gets and lists by kind."""
@@ -106,24 +114,24 @@ class FakeKube:
 
     async def create(self, obj: Object) -> Object:
         with self._writing("create", obj["kind"], obj["metadata"]["name"]):
-            return _read(self.put(obj))
+            return _read(self.put(obj, manager=MANAGER))
 
     async def apply(self, obj: Object) -> Object:
-        with self._writing("apply", obj["kind"], obj["metadata"]["name"]):
+        key = _key(obj)
+        live = self.objects.get(key)
+        with self._writing("apply", obj["kind"], obj["metadata"]["name"], creates=live is None):
             obj = _copy(obj)
-            key = _key(obj)
-            live = self.objects.get(key)
-            if live is None:
-                stored = self.put(obj)
-            else:
-                merged = _merge(_without(_read(live), self._applied.get(key, {})), obj)
-                stored = self._store(key, merged)
+            merged = obj if live is None else _merge(_without(_read(live), self._applied.get(key, {})), obj)
+            if obj["kind"] in MANAGED_KINDS:
+                before = {**merged, "spec": _read(live["spec"]) if live else {}}
+                merged = after_apply(before, obj["spec"], MANAGER, force=True)
+            stored = self.put(merged) if live is None else self._store(key, merged)
             self._applied[key] = _read(obj)
             return _read(stored)
 
     async def patch(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
         with self._writing("patch", kind, name):
-            return _read(self.merge(kind, name, patch, namespace=namespace))
+            return _read(self.merge(kind, name, patch, namespace=namespace, manager=MANAGER))
 
     async def patch_status(
         self, kind: str, namespace: str, name: str, patch: Mapping[str, Any], version: str = ""
@@ -146,13 +154,15 @@ class FakeKube:
 
     # Direct access for tests and fake controllers, which is not recorded in ``writes``
 
-    def put(self, obj: Object) -> Object:
+    def put(self, obj: Object, *, manager: str = "") -> Object:
         """Store a new object. Raise AlreadyExists if the name is taken."""
         key = _key(obj)
         if key in self.objects:
             raise AlreadyExists(f"{key} exists", status=409)
         self._uid += 1
         stored = _with_defaults(_with_data(_copy(obj)))
+        if manager and key[0] in MANAGED_KINDS:
+            stored = after_update(None, stored, manager)
         stored["metadata"].update(uid=f"uid-{self._uid:08d}", creationTimestamp=self.time, generation=1)
         self.objects[key] = stored
         return self._bump(stored)
@@ -165,7 +175,9 @@ class FakeKube:
         """Return the sorted names of all objects of a kind."""
         return sorted(name for other, _, name in self.objects if other == kind)
 
-    def merge(self, kind: str, name: str, patch: Mapping[str, Any], *, namespace: str = "default") -> Object:
+    def merge(
+        self, kind: str, name: str, patch: Mapping[str, Any], *, namespace: str = "default", manager: str = ""
+    ) -> Object:
         """Apply a JSON merge patch to a stored object."""
         key = (kind, namespace, name)
         if key not in self.objects:
@@ -173,7 +185,10 @@ class FakeKube:
         version = (patch.get("metadata") or {}).get("resourceVersion")
         if version is not None and version != self.objects[key]["metadata"]["resourceVersion"]:
             raise Conflict(f"{key} has changed", status=409)
-        stored = self._store(key, _json_merge(_read(self.objects[key]), _copy(patch)))
+        merged = _json_merge(_read(self.objects[key]), _copy(patch))
+        if manager and kind in MANAGED_KINDS:
+            merged = after_update(self.objects[key], merged, manager)
+        stored = self._store(key, merged)
         if stored["metadata"].get("deletionTimestamp") and not stored["metadata"].get("finalizers"):
             self._drop(key)
         return stored
@@ -230,15 +245,17 @@ class FakeKube:
         self._announce(event, obj)
         return obj
 
-    def _writing(self, verb: str, kind: str, name: str) -> "_Write":
-        return _Write(self, f"{verb} {kind} {name}")
+    def _writing(self, verb: str, kind: str, name: str, *, creates: bool = False) -> "_Write":
+        operation = "create" if creates else {"apply": "update", "patch": "update"}.get(verb, verb)
+        return _Write(self, f"{verb} {kind} {name}", refusal=self.admit(operation, kind, name))
 
 
 class _Write:
     """A context manager around one write. It checks the fence, records the write and injects failures."""
 
-    def __init__(self, kube: FakeKube, description: str):
+    def __init__(self, kube: FakeKube, description: str, *, refusal: str):
         self._kube = kube
+        self._refusal = refusal
         self._description = description
 
     def __enter__(self) -> None:
@@ -246,6 +263,8 @@ class _Write:
         self._kube.writes.append(self._description)
         if self._description in self._kube.forbidden:
             raise KubernetesError(f"{self._description} is forbidden{self._kube.why_forbidden}", status=403)
+        if self._refusal:
+            raise KubernetesError(f"{self._description} is forbidden: {self._refusal}", status=403)
         if self._kube.kill_before:
             self._kill_if_due()
 

@@ -3,7 +3,7 @@
 import copy
 import json
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from agentworld_operator.cache.references import REFERENCED_KINDS
@@ -13,6 +13,7 @@ from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.progress import poll_world
 from agentworld_operator.reconcile.world import reconcile_world
+from agentworld_operator.runner import Work
 from agentworld_operator.settings import Settings
 from agentworld_util.clock import timestamp
 from tests.chart.crd import status_errors
@@ -33,6 +34,8 @@ class Harness:
         self.now_ms = START_MS
         self.outcome = Outcome()
         self.image = "node:1"
+        self.run: Callable[[Work[Any], Context], Awaitable[Any]] = lambda work, context: work(context)
+        """Gives a reconcile its view of the API server, like the operator's ``Runner``."""
         self.restart()
 
     def restart(self) -> None:
@@ -83,7 +86,7 @@ class Harness:
         self.kube.time = timestamp(self.now_ms)
         self.kube.fetched.clear()
         try:
-            self.outcome = await reconcile_world(self.context, "default", self.name)
+            self.outcome = await self.run(lambda context: reconcile_world(context, "default", self.name), self.context)
         except (Conflict, Killed) as error:
             if isinstance(error, Killed):
                 self.restart()
