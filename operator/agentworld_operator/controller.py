@@ -23,7 +23,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.operator_lease import LEASE
 from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
-from agentworld_operator.cache.changes import WorldKey, priority_of
+from agentworld_operator.cache.changes import WorldKey, has_tokens, priority_of
 from agentworld_operator.cache.objects import ObjectCache
 from agentworld_operator.cache.references import Reader, ReferenceCache
 from agentworld_operator.cache.scope import MAX_LISTS, Caches, Scope
@@ -152,7 +152,7 @@ class Controller:
         """Hurry the first reconcile of a namespace's Worlds, before which the Secrets of their tokens are unknown."""
         for name in self._known.get(namespace, ()):
             key = WorldKey(namespace, name)
-            if key not in self._managed:
+            if key not in self._managed and has_tokens(self.caches.objects.get("World", *key) or {}):
                 self.queue.add(key, priority=Priority.REVOCATION)
 
     def on_lease_event(self, lease: Object) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from agentworld_control import conditions as reasons
+from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan.ownership import relevant_managers
@@ -71,8 +72,16 @@ def priority_of(kind: str, obj: Mapping[str, Any], *, is_discovered: bool) -> Pr
         is_converged = conditions_of(obj).get(reasons.REVOCATIONS_CONVERGED, {}).get("status") == reasons.TRUE
         if is_unobserved or not is_converged:
             return Priority.REVOCATION
-    # Every World has tokens, and an edit that removes `access` revokes them too.
-    may_revoke_token = kind == "World" and obj["metadata"].get("generation") != 1
+    may_revoke_token = kind == "World" and obj["metadata"].get("generation") != 1 and has_tokens(obj)
     if is_unobserved and (kind == "AgentKey" or may_revoke_token):
         return Priority.REVOCATION
     return Priority.RESYNC if is_discovered and not is_unobserved else Priority.EDIT
+
+
+def has_tokens(world: Mapping[str, Any]) -> bool:
+    """Return whether an edit of a World may revoke a token: it sets ``access``, or has just removed its own tokens."""
+    if ((world.get("spec") or {}).get("gateway") or {}).get("access"):
+        return True
+    applied = (world.get("status") or {}).get("access") or {}
+    names = {token["name"] for token in applied.get("tokens") or ()}
+    return bool(applied.get("players") or names - {token.name for token in DEFAULT_ACCESS.tokens})

@@ -123,8 +123,10 @@ CONVERGED = [{"type": "RevocationsConverged", "status": "True"}]
     ("kind", "spec", "status", "expected"),
     [
         ("World", {}, {"observedGeneration": 2}, Priority.RESYNC),
-        ("Validator", {"world": "aurora"}, {"observedGeneration": 1}, Priority.EDIT),
-        ("World", {}, {"observedGeneration": 1}, Priority.REVOCATION),
+        ("World", {}, {"observedGeneration": 1}, Priority.EDIT),
+        ("World", {"gateway": {"access": {"tokens": []}}}, {"observedGeneration": 1}, Priority.REVOCATION),
+        ("World", {}, {"observedGeneration": 1, "access": {"tokens": [{"name": "team"}]}}, Priority.REVOCATION),
+        ("World", {}, {"observedGeneration": 1, "access": {"tokens": [{"name": "default"}]}}, Priority.EDIT),
         ("AgentKey", {"world": "aurora"}, {"observedGeneration": 1}, Priority.REVOCATION),
         ("MembershipKey", REVOKED, {"observedGeneration": 1, "conditions": CONVERGED}, Priority.REVOCATION),
         ("MembershipKey", REVOKED, {"observedGeneration": 2}, Priority.REVOCATION),
