@@ -16,7 +16,6 @@ from agentworld_control.modules.naming import choose_module_id
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import changed_fields, fields_of
-from agentworld_core.manifests.member_specs import ValidatorSpec
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import (
     AgentKey,
@@ -31,7 +30,12 @@ from agentworld_core.messages import MAX_REVOKED, Directory
 from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.planning.member_changes import explain_too_many_leaving
 from agentworld_core.planning.membership import FORCE_REMOVE, is_removal_forced
-from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, reserved_name_error
+from agentworld_core.planning.replicas import build_replica
+from agentworld_core.planning.topology import (
+    Topology,
+    plan_world,
+    reserved_name_error,
+)
 from agentworld_supervisor.manifests import Complaint, LoadedManifest, RefusedManifests, to_documents
 from agentworld_util.extras import libp2p_notice
 
@@ -81,11 +85,7 @@ class DesiredState:
         """
         declared = [validator.spec.validator_id for validator in self.validators]
         replica_ids = [f"{self.world.name}-{number}" for number in range(self.world.spec.validators.replicas)]
-        surplus = [
-            _surplus_validator(self.world, name)
-            for name in existing
-            if name not in declared and name not in replica_ids
-        ]
+        surplus = [build_replica(self.world, name) for name in existing if name not in (*declared, *replica_ids)]
         return plan_world(self.world, [*self.validators, *surplus], self.keys)
 
 
@@ -356,15 +356,6 @@ def _leaving_members(members: Iterable[str], topology: Topology) -> list[str]:
     """Return the IDs of the members that the topology no longer plans as members."""
     staying = {node.node_id for node in topology.members}
     return [name for name in members if name not in staying]
-
-
-def _surplus_validator(world: World, name: str) -> Validator:
-    """Build a Validator resource for a node that is left over after the replica count was lowered.
-
-    It is labeled as generated from the replica count, so the planner sees that it is surplus and plans its removal.
-    """
-    metadata = Metadata(name=name, labels={IMPLIED_LABEL: "true", WORLD_LABEL: world.name})
-    return Validator(metadata=metadata, spec=ValidatorSpec(world=world.name, validator_id=name))
 
 
 # The manifest fields that only have an effect on Kubernetes. Each one that is set gets a warning.

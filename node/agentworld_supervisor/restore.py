@@ -35,6 +35,7 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.membership.addresses import is_loopback
 from agentworld_core.membership.revocation import select_recent
+from agentworld_core.planning.topology import build_node_config
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.storage.errors import typed_errors
@@ -197,6 +198,10 @@ def _write_plan(
     world_dir.save_reached(plan.point.height)
     world_dir.save_secrets(secrets, declared.world.spec.node_entries)
     world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
+    # A validator without a manifest is planned as leaving while it has a configuration. Each start sets the paths.
+    paths = {"data_folder": "data", "key_folder": "keys", "genesis_file": "genesis", "identity_file": "identity"}
+    leaving = [build_node_config(plan.topology, node) for node in plan.members if node.leaving]
+    world_dir.save_node_configs(dataclasses.replace(config, **paths) for config in leaving)
     if plan.topology.party:
         world_dir.save_last_directory(plan.point.directory)
     if plan.rekey is not None:

@@ -427,7 +427,9 @@ class WorldDir:
         return KeyBackup(
             manifests=manifests,
             keys={key.name: BackedUpKey(self.ring(key.name), self.signers(key.name)) for key in topology.keys},
-            identities={node.node_id: self.identity(node.node_id) for node in topology.staying},
+            identities={
+                node.node_id: self.identity(node.node_id) for node in topology.nodes if node.kind == "validator"
+            },
         )
 
     def import_key_backup(self, backup: KeyBackup) -> None:

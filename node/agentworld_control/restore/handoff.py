@@ -20,9 +20,9 @@ from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocations
 from agentworld_core.planning.topology import WORLD_LABEL
 
-# The keys of the Secret's entries. The last two are optional.
+# The keys of the Secret's entries. The last three are optional.
 _KEYS, _GENESIS, _REVOCATIONS, _HEIGHT = "keys.json", "genesis.cbor", "revocations.cbor", "height"
-_PAST, _RENEWAL = "from.json", "renewal.cbor"
+_MEMBERS, _PAST, _RENEWAL = "members", "from.json", "renewal.cbor"
 
 
 def handoff_secret_name(world: str) -> str:
@@ -36,13 +36,14 @@ class RestoreHandoff:
 
     ``kept`` holds the keys and manifests, and ``height`` is the last block to restore. ``past`` is the bucket with the
     blocks, if that is not the World's own bucket. ``renewal`` is the membership directory that installs new validator
-    keys, if the old ones are lost.
+    keys, if the old ones are lost. ``members`` names the validators that must start whatever the number of replicas.
     """
 
     genesis: Genesis
     kept: KeyBackup
     revocations: Revocations
     height: int
+    members: tuple[str, ...] = ()
     past: RestoreSpec | None = None
     renewal: Draft | None = None
 
@@ -53,6 +54,7 @@ class RestoreHandoff:
             _GENESIS: encode(self.genesis),
             _REVOCATIONS: encode(self.revocations),
             _HEIGHT: str(self.height).encode(),
+            _MEMBERS: " ".join(self.members).encode(),
         }
         if self.past is not None:
             entries[_PAST] = json.dumps(as_manifest(self.past)).encode()
@@ -74,6 +76,7 @@ class RestoreHandoff:
                 kept=KeyBackup.decode(entries[_KEYS]),
                 revocations=decode(Revocations, entries[_REVOCATIONS]),
                 height=int(entries[_HEIGHT]),
+                members=tuple(entries.get(_MEMBERS, b"").decode().split()),
                 past=read_spec(RestoreSpec, json.loads(entries[_PAST])) if _PAST in entries else None,
                 renewal=read_draft(entries[_RENEWAL], file=_RENEWAL) if _RENEWAL in entries else None,
             )

@@ -26,6 +26,7 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared_genesis
+from agentworld_core.planning.replicas import build_replica
 from agentworld_core.planning.topology import IMPLIED_LABEL, Topology, plan_world
 from agentworld_util.text import listing
 
@@ -36,6 +37,9 @@ def complete_manifests(
     point: RestorePoint, genesis: Genesis, declared: Sequence[Resource]
 ) -> tuple[list[Mapping[str, Any]], Topology, list[str]]:
     """Return the manifests that ``declared`` lacks, the resulting topology, and warnings.
+
+    The topology also has the members that no manifest declares, as validators that are leaving. A restored node waits
+    for every member before it votes, so they must start too.
 
     Raise an AgentWorldError if the result is invalid, or describes another world.
     """
@@ -55,6 +59,9 @@ def complete_manifests(
         # Complete manifests omit a validator on purpose. A former governance key is still needed to replace itself.
         added += [item for item in missing if is_unsigned or item["kind"] == "MembershipKey"]
         topology = _plan_topology(declared, added)
+    taken = {name for node in topology.nodes for name in (node.name, node.node_id)}
+    if undeclared := [name for name in point.list_members(topology.party) if name not in taken]:
+        topology = _plan_topology([*declared, *(build_replica(topology.world, name) for name in undeclared)], added)
     if topology.problems:
         raise topology.problems[0]
     return added, topology, [*warnings, *_warn_about_unsigned_patches(point, topology)]

@@ -26,7 +26,7 @@ from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, Revocations
-from agentworld_core.planning.topology import Topology
+from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_util.text import listing
 
@@ -47,6 +47,13 @@ class RestorePlan:
     rekey: Draft | None = None
     warnings: tuple[str, ...] = ()
 
+    @property
+    def members(self) -> list[NodePlan]:
+        """The validators that must start, even if they are leaving, because the world resumes with them as members."""
+        member_ids = [] if self.rekey else self.point.list_members(self.topology.party)
+        backed_up = [name for name, key in self.keys.keys.items() if key.signers]
+        return [node for node in self.topology.nodes if node.node_id in member_ids and node.key in backed_up]
+
     def check_storage_role(self) -> None:
         """Raise InvalidField unless the nodes can fetch the blocks themselves."""
         if not self.topology.party and not self.topology.storage_node_names:
@@ -61,6 +68,7 @@ class RestorePlan:
             kept=dataclasses.replace(self.keys, manifests=self.manifests),
             revocations=Revocations(self.genesis.world_id, tuple(fit_revocations(self.point.ordered_revocations))),
             height=self.point.height,
+            members=tuple(node.name for node in self.members if node.name == node.node_id),
             past=past,
             renewal=self.rekey,
         )

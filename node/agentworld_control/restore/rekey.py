@@ -74,8 +74,10 @@ async def prepare_restore_keys(
             remedy = "join the world again with a new card" if topology.party else f"replace them with {_NEW_KEYS}"
             message = f"the world needs governance keys that have since been revoked: {listing(leaked)}"
             raise InvalidField(message, field="spec.governance", remedy=remedy)
+        # New keys let the declared validators continue on their own, so the leaving ones do not count then.
+        voters = [node.node_id for node in topology.nodes if node.votes and not (new_keys and node.leaving)]
         for directory in (copy.directory, last):
-            _check_quorum(directory, topology, held=held, revoked=revoked, peer_ids=peer_ids)
+            _check_quorum(directory, topology, voters=voters, held=held, revoked=revoked, peer_ids=peer_ids)
     except InvalidField:
         if not new_keys or topology.party:
             raise
@@ -95,16 +97,16 @@ def _check_quorum(
     directory: Directory,
     topology: Topology,
     *,
+    voters: Collection[str],
     held: Collection[str],
     revoked: Collection[str],
     peer_ids: Collection[str],
 ) -> None:
     """Raise InvalidField unless a quorum can vote. The members of other parties are assumed to be able to."""
-    declared = {node.node_id for node in topology.members}
     absent: dict[str, list[str]] = {}
     for member in restrict_to_party(directory, topology.party).members:
         valid_ids = [key.key_id for key in member.keys if key.key_id not in revoked]
-        if member.member_id not in declared:
+        if member.member_id not in voters:
             cause = "not a voting validator in the manifests"
         elif not valid_ids:
             cause = "the key has since been revoked"

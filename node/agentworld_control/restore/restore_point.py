@@ -76,6 +76,11 @@ class RestorePoint:
         """The revocations, starting with those that the restored world needs most."""
         return list(order_revocations(self.revocations, self.committed or self.directory, self.omitted).values())
 
+    def list_members(self, party: str) -> list[str]:
+        """Return the IDs of the members of the active and of the committed directory, or only those of a party."""
+        directories = [restrict_to_party(item, party) for item in (self.directory, self.committed or self.directory)]
+        return sorted({member.member_id for directory in directories for member in directory.members})
+
     def keys(self, topology: Topology) -> KeyBackup | None:
         """Return the keys and manifests for resuming the world with this topology, or None if no backup was decrypted.
 

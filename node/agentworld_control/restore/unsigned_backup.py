@@ -53,7 +53,7 @@ def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topolo
     signers = {item.key_id: item for backup in copies for key in backup.keys.values() for item in key.signers.values()}
     governance = _assign_governance_keys(copies, directory, topology)
     entries: dict[str, tuple[KeyEntry, ...]] = {name: (entry,) for name, entry in governance.items()}
-    names = {node.node_id: node.key for node in topology.members}
+    names = {node.node_id: node.key for node in topology.nodes if node.votes}
     entries |= {names.get(member.member_id, member.member_id): member.keys for member in directory.members}
     spec_generations = {key.name: key.spec.generation for key in topology.keys}
     keys = {

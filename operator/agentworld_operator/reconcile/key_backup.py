@@ -43,7 +43,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
         keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},
         # An unreadable identity is left out. An older backup has it, and the World's status reports the problem.
         identities={
-            node.node_id: backend.identities[node.name] for node in topology.staying if node.name in backend.identities
+            node.node_id: backend.identities[node.name] for node in topology.nodes if node.name in backend.identities
         },
         agent_seeds=agent_seeds,
     )

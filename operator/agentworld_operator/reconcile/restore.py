@@ -10,6 +10,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
+from collections.abc import Sequence
 
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_name
@@ -21,9 +22,12 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, parse_manifest
 from agentworld_core.manifests.world_spec import RestoreSpec
+from agentworld_core.planning.replicas import build_replica
+from agentworld_core.planning.topology import IMPLIED_LABEL, plan_world
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
-from agentworld_operator.plan.edits import EditRecord, edited_fields, record_secret
+from agentworld_operator.plan.edits import EDITS_RESTORED, EditRecord, edited_fields, read_records, record_secret
+from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.keys import SPEC_GENERATION
 from agentworld_operator.plan.sinks import Reference
 from agentworld_operator.reconcile.adoption import BUCKET_RETRY_SECONDS, AdoptionResult
@@ -44,6 +48,7 @@ from agentworld_operator.resources.objects import (
     data_of,
     genesis_config,
     membership_config,
+    metadata_of,
     name_of,
 )
 from agentworld_util.text import listing
@@ -159,14 +164,15 @@ async def _restore_from_handoff(scope: WorldScope, secret: Object) -> AdoptionRe
 
 
 async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionResult:
-    """Create the keys, the records of edited resources, and the genesis of a restored world.
+    """Create the keys, the records of edited resources, the members' Validators and the genesis of a restored world.
 
     The genesis comes last, because it marks the restore as complete. If the operator is killed earlier, the next
     reconcile repeats the restore.
     """
     world, applier = scope.world, scope.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
-    if conflicting := await _create_keys(scope, handoff):
+    replicas = _plan_replicas(scope, handoff)
+    if conflicting := await _create_keys(scope, handoff, replicas):
         message = (
             f"different keys, created before the restore was requested, already exist in {listing(conflicting)}; keep"
             " a copy of these Secrets elsewhere, then delete them"
@@ -176,6 +182,9 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
         if isinstance(resource, Validator | MembershipKey) and (fields := edited_fields(resource)):
             record = EditRecord(kind=type(resource).__name__, name=resource.name, fields=fields)
             await applier.create(record_secret(world.metadata, record))
+    await _create_replicas(scope, replicas)
+    if applier.refused:  # the restore is not repeated after the genesis, so the refused objects would be lost
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"the API server rejected {applier.refused[0]}"))
     genesis = files.genesis_config_map(world.metadata, encode(handoff.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(handoff.height)
     genesis["metadata"]["annotations"][INSTANCE] = RESTORED
@@ -197,6 +206,25 @@ async def _initialize(scope: WorldScope, handoff: RestoreHandoff) -> AdoptionRes
     if not declared_hash(world):
         message += ". Verify that this is the hash you expect, because spec.restore.genesisHash is not set"
     return AdoptionResult(adopted=message)
+
+
+def _plan_replicas(scope: WorldScope, handoff: RestoreHandoff) -> list[Validator]:
+    """Return the generated Validators of the restored members. Those beyond the number of replicas leave as usual."""
+    world = scope.snapshot.world
+    assert world is not None
+    declared = [item.name for item in scope.topology.validators if item.metadata.labels.get(IMPLIED_LABEL) != "true"]
+    return [build_replica(world, name) for name in handoff.members if name not in declared]
+
+
+async def _create_replicas(scope: WorldScope, replicas: Sequence[Validator]) -> None:
+    """Create the members' Validators with their recorded edits, so that no later edit of the World loses a member."""
+    records = read_records(scope.applier.owned("Secret").values())
+    for replica in replicas:
+        stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, replica))
+        record = records.get(("Validator", replica.name))
+        if stored is not None and record is not None and record.is_missing_from(metadata_of(stored)):
+            metadata = {"annotations": {EDITS_RESTORED: "true"}}
+            await scope.applier.try_patch(stored, {"metadata": metadata, "spec": record.fields})
 
 
 def _reject_handoff(world: str, cause: str) -> AdoptionResult:
@@ -221,7 +249,7 @@ async def _create_missing_resources(scope: WorldScope, handoff: RestoreHandoff) 
     return created
 
 
-async def _create_keys(scope: WorldScope, handoff: RestoreHandoff) -> list[str]:
+async def _create_keys(scope: WorldScope, handoff: RestoreHandoff, replicas: Sequence[Validator]) -> list[str]:
     """Create the Secrets with the restored keys and identities, and the ConfigMap with the signed revocations.
 
     Return the names of the Secrets that already hold a different key. They are not overwritten.
@@ -236,7 +264,7 @@ async def _create_keys(scope: WorldScope, handoff: RestoreHandoff) -> list[str]:
             if stored is not None and key_id_in(stored, "key-id") != entry.key_id:
                 conflicting.append(name_of(secret))
     active_key_ids = {name: key.ring.active_key_id for name, key in handoff.kept.keys.items()}
-    for node in scope.topology.staying:
+    for node in plan_world(world, [*replicas, *scope.topology.validators], scope.topology.keys).nodes:
         if (identity := handoff.kept.identities.get(node.node_id)) is not None:
             await applier.create(files.identity_secret(world.metadata, node.name, identity))
         if (backed_up := handoff.kept.keys.get(node.key)) is not None:

@@ -244,17 +244,23 @@ _RESTORE_PATHS = "identityRef.name identityRef.key genesisHash newKeys ifMissing
 @edit(3, [SIMULATED_CLUSTER], World=" ".join(f"restore.{path}" for path in _RESTORE_PATHS.split()))
 async def restore(user: User, rng: random.Random) -> None:
     """Wait for a complete backup, lose the cluster, and restore the World from its bucket."""
+    if await lose_and_restore(user, rng, {"restore": {"from": None}}):
+        await user.plane.wait_for_genesis()
+
+
+async def lose_and_restore(user: User, rng: random.Random, changes: Spec) -> bool:
+    """Apply a World with ``spec.restore`` and these changes to a new cluster, unless the backup stays incomplete."""
     await user.plane.settle(sign=user.sign)
     status = user.plane.resources("World")[NAME].get("status", {})
     if not user.plane.can_restore():
-        return
+        return False
     options = rng.choice([{}, {}, {"ifMissing": "Create"}, {"newKeys": True}])
     declaration = {"genesisHash": status["genesisHash"], "identityRef": {"name": "backup-key", "key": "key.txt"}}
     user.notes.append("lose the cluster")
     user.plane.lose_cluster()
-    user.commit({WORLD: {"restore": declaration | options}})
+    user.commit({WORLD: changes | {"restore": declaration | options | changes["restore"]}})
     user.commits.clear()  # An earlier manifest would start a new world while the restore is unfinished.
-    await user.plane.wait_for_genesis()
+    return True
 
 
 # Validators

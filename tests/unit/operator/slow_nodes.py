@@ -27,6 +27,7 @@ from agentworld_core.messages import Directory, Revocation
 from agentworld_operator.plan.pod_state import claim_of
 from tests.unit.operator.fake_kube import FakeKube, Object
 from tests.unit.operator.fake_nodes import FakeNodes, Node, refusal
+from tests.unit.operator.troubles import Troubles
 
 
 @dataclasses.dataclass(frozen=True)
@@ -75,6 +76,8 @@ class SlowNodes(FakeNodes):
         self.volumes: dict[str, Volume] = {}
         """The content of each volume, by the uid of its claim, or by the uid of a pod that has no claim."""
         self.backups: dict[str, Backup] = {}
+        self.troubles = Troubles()
+        self.is_syncing_held = False
         self.is_busy = False
         self._ages: dict[Any, int] = {}
         self._counted: set[Any] = set()
@@ -129,7 +132,8 @@ class SlowNodes(FakeNodes):
             claim_key = ("PersistentVolumeClaim", "default", claim_of(self.kube.read("Pod", node.pod)))
             claim = self.kube.objects.get(claim_key)
             volume = self.volumes.setdefault(claim["metadata"]["uid"] if claim else node.uid, Volume())
-            node.synced = node.synced or self._has_taken(self.delays.sync, "sync", node.uid)
+            if not node.synced and not self.is_syncing_held:
+                node.synced = self._has_taken(self.delays.sync, "sync", node.uid)
             self.claimed_heights[node.node_id] = volume.height
             if node.synced:
                 self.is_busy = self.is_busy or volume.epoch < len(self.chain) or known.keys() > volume.revoked.keys()
@@ -236,13 +240,14 @@ class SlowNodes(FakeNodes):
             )
         prefix, height = self._uploaded.get(node.uid, (None, 0))
         if prefix is None or prefix != prefix_of(node.settings):
-            return status
-        backup = self.backups[prefix]
-        return dataclasses.replace(
+            return self.troubles.add_to(status)
+        backup, sealed = self.backups[prefix], node.settings.get("sealed", {}).get("name")
+        status = dataclasses.replace(
             status,
-            bucket_complete=True,
-            bucket_keys=node.settings.get("sealed", {}).get("name") in backup.sealed,
+            bucket_complete=not sealed or sealed in backup.sealed,
+            bucket_keys=sealed in backup.sealed,
             bucket_height=height,
             bucket_complete_ms=backup.complete_ms,
             bucket_other_worlds=(),
         )
+        return self.troubles.add_to(status)

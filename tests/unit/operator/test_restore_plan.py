@@ -76,8 +76,15 @@ async def test_a_revoked_key_does_not_count(backup: Backup, name: str) -> None:
     await backup.assert_needs_new_keys("revoked")
 
 
-async def test_a_quorum_needs_manifests_and_network_identities(backup: Backup) -> None:
-    await backup.assert_needs_new_keys("aurora-1 .not a voting validator", world(1))
+async def test_new_keys_continue_without_the_members_that_the_manifests_omit(backup: Backup) -> None:
+    assert (await backup.plan(world(1))).build_handoff().members == ("aurora-0", "aurora-1")
+    plan = await backup.plan(world(1), new_keys=True)
+    assert ([member.member_id for member in plan.rekey.document.members], plan.members) == (["aurora-0"], [])
+
+
+async def test_a_quorum_needs_voting_validators_and_network_identities(backup: Backup) -> None:
+    without_vote = manifest("Validator", "aurora-1", roles=["storage"])
+    await backup.assert_needs_new_keys("aurora-1 .not a voting validator", world(), without_vote)
     backup.replace_keys(dataclasses.replace(backup.keys, identities={}))
     await backup.assert_needs_new_keys("network identity")
 

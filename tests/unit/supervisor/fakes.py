@@ -36,6 +36,7 @@ from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.status_builder import build_status
 from agentworld_supervisor.status_poller import StatusPoller
 from agentworld_supervisor.world_dir import WorldDir
+from tests.unit.operator.troubles import Troubles
 
 
 def resource(kind: str, name: str, *, annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:
@@ -88,6 +89,7 @@ class Chain:
         self.warnings: dict[str, tuple[str, ...]] = {}
         self.progress: dict[str, ProgressVerdict] = {}
         self.alerts: dict[str, AlertsState] = {}
+        self.troubles = Troubles()
 
     @property
     def current(self) -> Directory:
@@ -182,7 +184,7 @@ class FakePoller(StatusPoller):
         folder = KeyDir(Path(config.key_folder) if config.key_folder else None)
         signer = None if member is None else folder.choose(member.keys, list(revoked))
         in_sync = config.node_id not in chain.behind
-        return NodeStatus(
+        status = NodeStatus(
             node_id=config.node_id,
             peer_id=peer_id_of(self._home.identity(config.node_id).public_key),
             genesis_hash=genesis,
@@ -204,6 +206,7 @@ class FakePoller(StatusPoller):
             access_revision=AccessPolicy.from_dict(json.loads(self._home.access_file.read_text())).revision,
             settings_revision=json.loads(self._home.settings_file.read_text())["revision"],
         )
+        return chain.troubles.add_to(status)
 
 
 class FakeProcess:
