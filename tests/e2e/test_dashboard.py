@@ -163,21 +163,22 @@ def check_lost_bucket(dashboard: Dashboard) -> None:
 def check_full_volume(dashboard: Dashboard) -> None:
     running = dashboard.running
 
-    def is_full() -> bool:
+    def find_full() -> list[str]:
         asyncio.run(submit_moves(running.urls()["w-0"]))
-        return running.node("w-0")["storage"]["state"] == "full"
+        return [name for name, status in running.nodes().items() if status["storage"]["state"] == "full"]
 
-    running.wait("the data directory is full", is_full)
+    running.wait("a data directory is full", lambda: bool(find_full()))
+    pod = find_full()[0]
     running.wait_reasons("StorageFull")
     dashboard.wait("Unwell Worlds", "condition", "reason", until=lambda rows: rows.get("Degraded StorageFull") == 1)
-    dashboard.wait("Volume usage", "pod", until=lambda rows: rows["w-0"] == 1)
-    dashboard.wait("Volume full in", "pod", until=lambda rows: rows["w-0"] == 0)
-    dashboard.wait("Full disks", "pod", until=lambda rows: rows["w-0"] == 1)
-    dashboard.wait_alert("NodeStorageFull", "w-0")
-    assert running.namespace.condition("awv", "w-0", "Ready")["reason"] == "StorageFull"
-    with running.frozen("w-0"):
+    dashboard.wait("Volume usage", "pod", until=lambda rows: rows[pod] == 1)
+    dashboard.wait("Volume full in", "pod", until=lambda rows: rows[pod] == 0)
+    dashboard.wait("Full disks", "pod", until=lambda rows: rows[pod] == 1)
+    dashboard.wait_alert("NodeStorageFull", pod)
+    assert running.namespace.condition("awv", pod, "Ready")["reason"] == "StorageFull"
+    with running.frozen(pod):
         for title in PER_POD:
-            dashboard.wait(title, "pod", until=lambda rows: rows["w-0"] == UNKNOWN)
+            dashboard.wait(title, "pod", until=lambda rows: rows[pod] == UNKNOWN)
 
 
 async def submit_moves(url: str) -> None:
