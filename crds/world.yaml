@@ -2709,8 +2709,8 @@ spec:
                   networkPolicyPeers:
                     description: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress
                       controller or Gateway, if there is one. The operator and the World's own pods are always admitted, and
-                      an empty list admits only them. If omitted, the World's namespace is admitted, or every client if a
-                      NodePort, a LoadBalancer, ingress or httpRoute exposes these pods. Requires spec.network.networkPolicy.
+                      an empty list admits only them. Without it or a default in the chart, the World's namespace is admitted,
+                      or every client if a NodePort, a LoadBalancer, ingress or httpRoute exposes these pods. Requires spec.network.networkPolicy.
                       See `kubectl explain networkpolicy.spec.ingress.from`.
                     type: array
                     maxItems: 32

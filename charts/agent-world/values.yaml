@@ -157,8 +157,8 @@ rbac:
   # -- Create the operator's roles and role bindings. If you create them yourself, also grant `watch` on Leases, because
   # the operator grants that permission to the nodes.
   create: true
-  # -- Add permissions for the custom resources to the built-in roles: `view` can read them, `edit` can also manage
-  # Worlds and Validators, and only `admin` can change MembershipKeys, WorldModules and AgentKeys.
+  # -- Add permissions for the custom resources to the built-in roles: `view` can read them and Leases, `edit` can also
+  # manage Worlds and Validators, and only `admin` can change MembershipKeys, WorldModules and AgentKeys.
   aggregate: true
   # -- Let the operator manage Ingresses and HTTPRoutes, for `spec.gateway.ingress` and `spec.gateway.httpRoute`. Anyone
   # who can edit a World can then publish it under any host name.
@@ -171,7 +171,7 @@ networkPolicy:
   # DNS, the API server, object stores and the nodes of worlds.
   enabled: true
   # -- Sources that may connect to the operator's port 8080 (probes and metrics), as NetworkPolicyPeers. If the list is
-  # empty, all sources may connect.
+  # empty, those in `networkPolicy.nodeMetricsFrom` may connect. The metrics name the Worlds of all namespaces.
   ingressFrom: []
   # -- Ports of the Kubernetes API server, which the operator and the validators may connect to. List the target ports,
   # which `kubectl get endpointslice kubernetes -n default` shows, because policies apply after a Service has translated
@@ -187,8 +187,8 @@ networkPolicy:
   # -- Addresses of these object stores and proxies, and of the token service for workload identity, as
   # NetworkPolicyPeers. If the list is empty, the operator may connect to any address on `networkPolicy.objectStorePorts`.
   objectStoreTo: []
-  # -- Sources other than the operator that may scrape the metrics of all nodes, as NetworkPolicyPeers. Add Prometheus
-  # here if you enable `metrics.podMonitor`.
+  # -- Sources other than the operator that may scrape the metrics of all nodes, as NetworkPolicyPeers. They may also
+  # scrape the operator, unless you set `networkPolicy.ingressFrom`. Add Prometheus here.
   nodeMetricsFrom: []
 
 # -- Integration with Prometheus and Grafana. See docs/operations/monitoring.md.

@@ -453,8 +453,8 @@ class FollowerSpec:
     )
     #: Clients that the NetworkPolicy admits to the HTTP port of these pods. Include the Ingress controller or Gateway,
     #: if there is one. The operator and the World's own pods are always admitted, and an empty list admits only them.
-    #: If omitted, the World's namespace is admitted, or every client if a NodePort, a LoadBalancer, ingress or
-    #: httpRoute exposes these pods. Requires spec.network.networkPolicy.
+    #: Without it or a default in the chart, the World's namespace is admitted, or every client if a NodePort, a
+    #: LoadBalancer, ingress or httpRoute exposes these pods. Requires spec.network.networkPolicy.
     network_policy_peers: Annotated[
         NetworkPolicyPeers | None,
         network_policy_peers,
