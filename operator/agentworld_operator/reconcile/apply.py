@@ -214,6 +214,13 @@ class Applier:
         log.info("delete %s %s/%s", kind, self._world.namespace, name)
         self.children.get(kind, {}).pop(name, None)
 
+    async def try_delete(self, live: Object) -> None:
+        """Delete an object. If the API server rejects that, add it to ``refused`` instead of raising."""
+        try:
+            await self.delete(live)
+        except KubernetesError as error:
+            self._record_refusal(live["kind"], name_of(live), error)
+
     async def prune(self, kind: str, keep: Iterable[str]) -> None:
         """Delete the owned objects of a kind whose names are not in ``keep``."""
         names = frozenset(keep)

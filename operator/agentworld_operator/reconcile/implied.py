@@ -90,7 +90,7 @@ async def record_edits(scope: WorldScope, membership: MembershipResult) -> None:
         if not record.is_empty:
             await applier.ensure(record_secret(scope.world.metadata, record))
         elif live := applier.get_owned("Secret", record_name(scope.world.name, record.kind, record.name)):
-            await applier.delete(live)
+            await applier.try_delete(live)
     for kind in EDITABLE_FIELDS:
         for live in [*applier.children[kind].values()]:
             if patch := release_patch(live):
