@@ -2,9 +2,10 @@
 
 ``kubectl apply`` copies a CRD as JSON into an annotation, which may have 262,144 bytes. A CRD cannot refer to a shared
 definition, so the World's schema contains the pod template three times. This module removes the descriptions that
-``kubectl explain`` can show under another path, and names that path. In the status, it keeps the descriptions of the
-top-level fields and of the nested fields that a guide names. It also removes the size limits in the status, which only
-the operator writes. The reference page and the operator's tests use the full schema.
+``kubectl explain`` can show under another path, and names that path. A few rarely edited sections refer to the manual
+instead. In the status, it keeps the descriptions of the top-level fields and of the nested fields that a guide names.
+It also removes the size limits in the status, which only the operator writes. The reference page and the operator's
+tests use the full schema.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ REPEATED_FIELDS = {
 }
 """Patterns for the fields that another path describes in the same words, each with its replacement description."""
 
+IN_THE_MANUAL = "The page Custom resources of the manual describes its fields."
+
 DESCRIBED_ELSEWHERE = {
     r"spec\.genesis\.modules\.artifact": "It has the fields of spec.genesis.state.",
     r"spec\.(gateway|observers)\.template": "It has the fields of spec.validators.template, except storage.",
@@ -31,7 +34,9 @@ DESCRIBED_ELSEWHERE = {
     r"spec\.observers\.service": "It has the fields of spec.gateway.service, and peerPort.",
     r"spec\.gateway\.httpRoute\.parentRefs": "See `kubectl explain httproute.spec.parentRefs`.",
     r"spec\.restore\.from": "It has the fields of spec.storage.objectStore.",
-    r"spec\.revocation\.delivery\.sinks\.alertmanager": "It has the fields of webhook.",
+    r"spec\.revocation\.(alerts|delivery)": IN_THE_MANUAL,
+    r"spec\.gateway\.access\.players": IN_THE_MANUAL,
+    r"spec\.updateStrategy\.window": "See `kubectl explain membershipkey.spec.rotation.window`.",
     r"status\.conditions": "See `kubectl explain validator.status.conditions`.",
     r"status\.\w+": "",
 }
@@ -75,6 +80,7 @@ STATUS_IN_RULES = ("status.conditions", "status.genesisHash")
 SHORTER_WORDING = {
     "A duration such as 500ms, 15s, 1m30s or 24h.": "A duration such as 1m30s.",
     "The default for a new world is": "Defaults to",
+    "Fixed when the world is created.": "Fixed at creation.",
 }
 """Replacements for the phrases that the generator appends to many descriptions."""
 

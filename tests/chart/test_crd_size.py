@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from reference import crds
-from reference.crd_size import LIMITS, OBVIOUS_FIELDS
+from reference.crd_size import IN_THE_MANUAL, LIMITS, OBVIOUS_FIELDS
 from tests.chart.crd import FILES, crd, schema, status_errors
 
 SIZE_BUDGET = 150_000
@@ -61,7 +61,7 @@ def test_every_spec_field_of_a_world_is_described_or_its_parent_says_where() -> 
     pointers = tuple(
         path
         for path, node in fields.items()
-        if re.search("See `kubectl explain|It has the fields of", node.get("description", ""))
+        if re.search(f"See `kubectl explain|It has the fields of|{IN_THE_MANUAL}", node.get("description", ""))
     )
     undescribed = [path for path, node in fields.items() if "description" not in node and not path.endswith("[]")]
     assert [

@@ -217,7 +217,7 @@ spec:
                   beat:
                     description: Interval between beats, the periodic timer events that let modules act without an action
                       from an agent. 0s disables beats. Beats produce blocks only while an active module subscribes to step.beat.
-                      Fixed when the world is created. Defaults to 1s. A duration such as 1m30s.
+                      Fixed at creation. Defaults to 1s. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -264,7 +264,7 @@ spec:
                   rules:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
                       to upgrade a running world. The default is the newest version. Nodes that do not support the version
-                      exit with the error newer_format. Fixed when the world is created. Defaults to 7.
+                      exit with the error newer_format. Fixed at creation. Defaults to 7.
                     type: integer
                     format: int32
                     minimum: 1
@@ -272,7 +272,7 @@ spec:
                   maxStateBytes:
                     description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
                       need about four times as much memory. Use spec.governance.maxStateBytes to change the limit of a running
-                      world. Requires protocol version 4 or later. Fixed when the world is created.
+                      world. Requires protocol version 4 or later. Fixed at creation.
                     type: integer
                     format: int64
                     minimum: 65536
@@ -281,14 +281,14 @@ spec:
                     description: Seed of the rules' random numbers, for reproducible experiments. The numbers then depend
                       only on the seed and on the agents' actions, and anyone who knows or guesses the seed can predict them.
                       If it is omitted, they follow from the hash of the previous block, and a fork keeps its parent's seed.
-                      Requires protocol version 4 or later. Fixed when the world is created.
+                      Requires protocol version 4 or later. Fixed at creation.
                     type: string
                     maxLength: 256
                   fuelLimit:
                     description: Fuel (computation budget) for one call of a Python rule, or of a module that declares the
                       highest max_gas. Defaults to 10000000, or in a fork to the parent's limit. A block gets 20 times as
                       much, and every validator must be able to execute it. Use spec.governance.fuelLimit for a running world.
-                      Requires protocol version 4 or later. Fixed when the world is created.
+                      Requires protocol version 4 or later. Fixed at creation.
                     type: integer
                     format: int64
                     minimum: 1000000
@@ -1384,7 +1384,7 @@ spec:
                     default: Byzantine
                   blockInterval:
                     description: Minimum time between two blocks. It is also the longest time that an action waits for the
-                      next block to be proposed. Fixed when the world is created. Defaults to 100ms. A duration such as 1m30s.
+                      next block to be proposed. Fixed at creation. Defaults to 100ms. A duration such as 1m30s.
                     type: string
                     minLength: 2
                     maxLength: 32
@@ -1395,14 +1395,14 @@ spec:
                     - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                       message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   maxActions:
-                    description: Maximum number of actions in a block. Fixed when the world is created. Defaults to 4096.
+                    description: Maximum number of actions in a block. Fixed at creation. Defaults to 4096.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4096
                   maxPayloadBytes:
                     description: Maximum total size of the actions in a block, in bytes. Values above 960 KiB have the same
-                      effect as 960 KiB. Fixed when the world is created. Defaults to 4194304.
+                      effect as 960 KiB. Fixed at creation. Defaults to 4194304.
                     type: integer
                     format: int32
                     minimum: 1024
@@ -1526,14 +1526,14 @@ spec:
                 properties:
                   journalEventsPerSegment:
                     description: Number of events in one segment of the journal, which is the record of all events. Fixed
-                      when the world is created. Defaults to 4096.
+                      at creation. Defaults to 4096.
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 65536
                   snapshotInterval:
-                    description: Number of blocks between two snapshots. A snapshot is a copy of the whole state. Fixed when
-                      the world is created. Defaults to 256.
+                    description: Number of blocks between two snapshots. A snapshot is a copy of the whole state. Fixed at
+                      creation. Defaults to 256.
                     type: integer
                     format: int32
                     minimum: 1
@@ -2961,13 +2961,10 @@ spec:
                         description: Accept signed tokens that give the role Player for one agent ID each. {} accepts only
                           tickets, which `agentworld share --player` signs with the key in the Secret <world>-tickets. Deleting
                           that Secret revokes all tickets. Requires spec.network.peers to be Members, and excludes anonymous
-                          roles and tokens with the role Player.
+                          roles and tokens with the role Player. The page Custom resources of the manual describes its fields.
                         type: object
                         properties:
                           issuer:
-                            description: URL of an OpenID Connect provider or of the cluster's ServiceAccount issuer, exactly
-                              as in the claim iss of its tokens. The agent ID of such a token is derived from its claims iss
-                              and sub.
                             type: string
                             maxLength: 512
                             x-kubernetes-validations:
@@ -2975,22 +2972,15 @@ spec:
                               message: 'is not the URL of an issuer: use https://host/path, without a query. Only 127.0.0.1
                                 and localhost may use http://'
                           audience:
-                            description: Value that the claim aud must contain. Use a value that no other World or service
-                              accepts. Required with issuer.
                             type: string
                             maxLength: 256
                           claims:
-                            description: 'Claims that a token must have, such as groups: players. A claim matches if it equals
-                              the value, or is a list that contains it. One * in a value matches any text, and a dot in a
-                              name selects a nested claim. The claims email and phone_number count only if the token marks
-                              them as verified. Required with issuer.'
                             type: object
                             maxProperties: 32
                             additionalProperties:
                               type: string
                               maxLength: 512
                           issuers:
-                            description: Issuers whose tokens are accepted, instead of issuer or in addition to it.
                             type: array
                             maxItems: 8
                             x-kubernetes-list-type: map
@@ -3000,7 +2990,6 @@ spec:
                               required: [issuer, audience, claims]
                               properties:
                                 issuer:
-                                  description: URL of the issuer, exactly as in the claim iss of its tokens.
                                   type: string
                                   maxLength: 512
                                   x-kubernetes-validations:
@@ -3008,19 +2997,14 @@ spec:
                                     message: 'is not the URL of an issuer: use https://host/path, without a query. Only 127.0.0.1
                                       and localhost may use http://'
                                 audience:
-                                  description: Value that the claim aud must contain.
                                   type: string
                                   maxLength: 256
                                   minLength: 1
                                 idClaim:
-                                  description: Claim that identifies a player, such as repository_id. Changing it changes
-                                    the agent IDs.
                                   type: string
                                   maxLength: 256
                                   default: sub
                                 claims:
-                                  description: 'Allowed values of each claim, such as groups: [staff, players]. Every claim
-                                    must match one of its values, in the same way as in players.claims.'
                                   type: object
                                   minProperties: 1
                                   maxProperties: 32
@@ -4337,28 +4321,22 @@ spec:
                     default: 60s
                   alerts:
                     description: Thresholds at which differences between the nodes raise an alert, and how often alerts are
-                      repeated.
+                      repeated. The page Custom resources of the manual describes its fields.
                     type: object
                     properties:
                       warnDiverged:
-                        description: Number of validators that must disagree about the revoked keys before a warning is raised.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 256
                         default: 1
                       criticalRejected:
-                        description: Number of validators whose revocation checkpoints must fail signature verification, which
-                          suggests impersonation, before a critical alert is raised.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 4096
                         default: 1
                       suppressWindow:
-                        description: Initial time during which an alert with the same node and code is not repeated. While
-                          the problem persists, the interval doubles with each repetition, up to 4h. 0s disables the suppression.
-                          A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4372,28 +4350,22 @@ spec:
                     default: {}
                   delivery:
                     description: Delivery of alerts to their receivers (sinks). An alert that cannot be delivered is kept
-                      as a dead letter.
+                      as a dead letter. The page Custom resources of the manual describes its fields.
                     type: object
                     properties:
                       maxPending:
-                        description: Maximum number of alerts that are queued for one sink. Alerts that do not fit become
-                          dead letters.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 65536
                         default: 256
                       maxAttempts:
-                        description: Number of delivery attempts after which an alert becomes a dead letter. The alerts for
-                          an unavailable sink share their attempts.
                         type: integer
                         format: int32
                         minimum: 1
                         maximum: 100
                         default: 5
                       backoff:
-                        description: Upper bound of the delay after the first failed attempt. The bound doubles with each
-                          further failure, and the actual delay is chosen at random below it. A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4405,8 +4377,6 @@ spec:
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5s
                       maxBackoff:
-                        description: Maximum delay between two delivery attempts. Must not be shorter than backoff. A duration
-                          such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4418,7 +4388,6 @@ spec:
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5m
                       timeout:
-                        description: Timeout for a sink to respond to one attempt. Defaults to 10s. A duration such as 1m30s.
                         type: string
                         minLength: 2
                         maxLength: 32
@@ -4429,37 +4398,26 @@ spec:
                         - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
                           message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                       sinks:
-                        description: Destinations to which alerts are delivered. If the list is empty, each node writes its
-                          alerts to its log.
                         type: array
                         maxItems: 16
                         items:
                           type: object
                           properties:
                             log:
-                              description: Write alerts to the node's log. Takes no settings.
                               type: object
                             event:
-                              description: Record alerts as Kubernetes Events of the World. Outside Kubernetes, they are written
-                                to the node's log. Takes no settings.
                               type: object
                             webhook:
-                              description: Send each alert to a web server as a JSON document. The key in secretRef signs
-                                each request with HMAC-SHA256, and is never sent itself.
                               type: object
                               required: [url]
                               properties:
                                 url:
-                                  description: HTTP or HTTPS URL to which alerts are sent. It must not contain credentials;
-                                    use secretRef for those.
                                   type: string
                                   maxLength: 2048
                                   x-kubernetes-validations:
                                   - rule: self.matches(r'^(?i:https?)://[^/@\s]+(/\S*)?$')
                                     message: must be an http or https URL without credentials; put the credentials in secretRef
                                 secretRef:
-                                  description: Secret entry that holds the key for authenticating requests. If omitted, requests
-                                    are not authenticated.
                                   type: object
                                   required: [name]
                                   properties:
@@ -4468,7 +4426,6 @@ spec:
                                       maxLength: 253
                                       minLength: 1
                                     key:
-                                      description: Key of the entry in the Secret that holds the value. Defaults to token.
                                       type: string
                                       maxLength: 253
                                       x-kubernetes-validations:
@@ -4476,9 +4433,6 @@ spec:
                                         message: 'is not a valid Secret or ConfigMap key: use letters, digits, ''-'', ''.''
                                           and ''_'''
                             alertmanager:
-                              description: Send alerts to a Prometheus Alertmanager through its API v2. Give the base URL,
-                                without /api/v2/alerts. The key in secretRef is sent as a bearer token. It has the fields
-                                of webhook.
                               type: object
                               required: [url]
                               properties:
@@ -4640,19 +4594,17 @@ spec:
                     default: false
                   window:
                     description: Daily window in which pods may be replaced. If omitted, they may be replaced at any time.
+                      See `kubectl explain membershipkey.spec.rotation.window`.
                     type: object
                     required: [start, end]
                     properties:
                       start:
-                        description: Time of day at which the window opens, as HH:MM in UTC, such as 01:30.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
                         - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
                           message: 'is not a time of day: use HH:MM in UTC, such as 01:30'
                       end:
-                        description: Time of day at which the window closes, as HH:MM in UTC, such as 05:00. If it is earlier
-                          than start, the window spans midnight.
                         type: string
                         maxLength: 5
                         x-kubernetes-validations:
