@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -11,11 +12,13 @@ from agentworld_control import observed
 from agentworld_control.access import AccessInputs, AccessPlan
 from agentworld_control.conditions import true
 from agentworld_control.membership_result import MembershipResult
-from agentworld_operator.reconcile import access, key_backup, membership, results, world
+from agentworld_operator.plan import edits
+from agentworld_operator.reconcile import access, implied, key_backup, membership, results, world
 from tests.simulation.command import Simulator
 from tests.simulation.control.edits import EDITS
 from tests.simulation.control.oracles import ORACLES
 from tests.simulation.control.runner import Bug, simulate
+from tests.simulation.control.tools import LAST_APPLIED
 
 
 async def _do_nothing(*_arguments: object) -> None:
@@ -24,6 +27,16 @@ async def _do_nothing(*_arguments: object) -> None:
 
 def _ignore_pending(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MembershipResult, "_known_directories", property(lambda result: [result.directory]))
+
+
+def _take_manifests_for_patches(patch: pytest.MonkeyPatch) -> None:
+    without_applied = edits.without_applied
+
+    def without_marked(fields: Mapping[str, Any], resource: Any) -> dict[str, Any]:
+        is_marked = resource["kind"] == "Validator" and LAST_APPLIED in resource["metadata"].get("annotations", {})
+        return without_applied(fields, resource) if is_marked else dict(fields)
+
+    patch.setattr(edits, "without_applied", without_marked)
 
 
 def _leave_peers_open(patch: pytest.MonkeyPatch) -> None:
@@ -63,6 +76,9 @@ BUGS = [
         lambda p: p.setattr(world, "with_former_governance", lambda topology, _: topology),
     ),
     Bug("reopens old revocations", ("STATUS",), lambda p: p.setattr(results, "read_lacking_nodes", lambda *_: {})),
+    Bug("keeps a pruned manifest in force", ("PRUNED",), _take_manifests_for_patches),
+    Bug("owns the fields that it restores", ("PRUNED",), lambda p: p.setattr(implied, "release_patch", lambda _: {})),
+    Bug("acknowledges a refused patch", ("STORED",), lambda p: p.setattr(results, "find_unstored", lambda *_: {})),
     Bug("leaves the peer port open", ("CLOSED",), _leave_peers_open),
 ]
 

@@ -6,6 +6,7 @@ import base64
 import copy
 import dataclasses
 import datetime
+import zlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
@@ -61,6 +62,8 @@ _STEPS_WITH_COMPLETE_CACHE = 2
 class SimulatedCluster(SimulatedPlane):
     """A cluster with one operator. Like the controller, it reconciles only after a change or at a requested time."""
 
+    nodes_class: type[SlowNodes] = SlowNodes
+
     def __init__(self, patch: pytest.MonkeyPatch, delays: Delays):
         self.harness = Harness()
         self.harness.run = self._run
@@ -90,7 +93,7 @@ class SimulatedCluster(SimulatedPlane):
         self.kube = self.harness.kube = FakeKube()
         self.kube.time = timestamp(self.now_ms)
         self.kube.read_log, self.kube.admit = self._read_build_log, self._admit
-        self.nodes = self.harness.nodes = SlowNodes(self.kube, delays)
+        self.nodes = self.harness.nodes = self.nodes_class(self.kube, delays)
         self.nodes.bad_images = [f"node:{BAD_TAG}"]
         self.restart()
         for (kind, name), entries in self.own_objects.items():
@@ -369,9 +372,7 @@ class SimulatedCluster(SimulatedPlane):
         for name, pod in self.resources("Pod").items():
             if MODULE_LABEL in pod["metadata"]["labels"]:
                 self.kube.merge("Pod", name, {"status": {"phase": "Succeeded"}})
-        for name, service in self.resources("Service").items():
-            if service["spec"].get("type") == "LoadBalancer":
-                self.kube.merge("Service", name, {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}}})
+        assign_addresses(self.kube)
 
     # The view of the oracles
 
@@ -407,6 +408,14 @@ class SimulatedCluster(SimulatedPlane):
 
     def can_commit(self) -> bool:
         return self.nodes._can_commit()
+
+
+def assign_addresses(kube: FakeKube) -> None:
+    """Give each load balancer an address of its own."""
+    for name in kube.names("Service"):
+        if kube.objects["Service", "default", name]["spec"].get("type") == "LoadBalancer":
+            ingress = [{"ip": f"192.0.2.{zlib.crc32(name.encode()) % 254 + 1}"}]
+            kube.merge("Service", name, {"status": {"loadBalancer": {"ingress": ingress}}})
 
 
 def _returning(result: Any) -> Any:

@@ -175,11 +175,8 @@ class ClusterOracles(Oracles):
         for (kind, name), entries in self.plane.own_objects.items():
             fresh.kube.put(self.plane.build_object(kind, name, entries))
         ignored = {"governance": None, "restore": None, "updateStrategy": None}
-        fresh.apply(*WORLD, **{name: value for name, value in self.user.spec.items() if name not in ignored})
-        for name, item in self.plane.resources("Validator").items():
-            if not is_generated(item):
-                fresh.apply("Validator", name, **item["spec"])
-        await fresh.settle()
+        spec = {name: value for name, value in self.user.spec.items() if name not in ignored}
+        await self.start_without_history(fresh, spec)
         actual, expected = self.plane.kube.objects, fresh.kube.objects
         for key, obj in actual.items():
             require(key in expected or self._may_remain(key[0], obj), "TIDY", f"{key[0]} {key[2]} has leaked")
@@ -194,6 +191,13 @@ class ClusterOracles(Oracles):
             if key[0] in _COMPARED_KINDS:
                 content, wanted = ({**item, "metadata": None, "status": None} for item in (actual.get(key, {}), obj))
                 require(content == wanted, "TIDY", f"{key[0]} {key[2]} is {content}, but a new World has {wanted}")
+
+    async def start_without_history(self, fresh: Harness, spec: Spec) -> None:
+        fresh.apply(*WORLD, **spec)
+        for name, item in self.plane.resources("Validator").items():
+            if not is_generated(item):
+                fresh.apply("Validator", name, **item["spec"])
+        await fresh.settle()
 
     async def check_quiet(self) -> None:
         """Check that neither ten minutes nor a restart of the operator cause a write, which includes an event."""

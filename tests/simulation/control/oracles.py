@@ -130,11 +130,14 @@ class Oracles:
             if "validator" in item["spec"].get("roles", ["validator"]) and not item["spec"].get("drain")
         }
 
+    def wanted_fault_model(self) -> str:
+        return self.user.spec.get("consensus", {}).get("faultModel", "Byzantine")
+
     def _check_members(self) -> None:
         directory, wanted = self.plane.chain[-1], self.wanted_weights()
         weights = {member.member_id: member.weight for member in directory.members}
         require(weights == wanted, "STATUS", f"the World is done with the members {weights} in place of {wanted}")
-        fault_model = self.user.spec.get("consensus", {}).get("faultModel", "Byzantine")
+        fault_model = self.wanted_fault_model()
         require(directory.fault_model == fault_model, "STATUS", f"the World is done with {directory.fault_model}")
         require(not self.plane.successors(), "STATUS", "the World is done, but the nodes hold another directory")
 

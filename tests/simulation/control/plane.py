@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import abc
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any
 
 from agentworld_core.access import AccessPolicy
 from agentworld_core.messages import Directory
@@ -18,6 +20,8 @@ class SimulatedPlane(ControlPlane):
     """A control plane with fake nodes and a manual clock. ``on_reconcile`` runs right after each reconcile."""
 
     replica_counts: Sequence[int] = (1, 3, 4, 4, 4, 5, 6, 7, 7)
+    first_spec: Mapping[str, Any] = MappingProxyType({})
+    """The fields with which the World is created, apart from its replicas."""
     now_ms: int
     away: Collection[str] = ()
     steps = 0
