@@ -29,7 +29,7 @@ from agentworld_core.manifests.fields import (
     text,
 )
 from agentworld_core.manifests.kubernetes import Resources, Toleration
-from agentworld_core.manifests.pod_template import PodTemplate, ValidatorTemplate
+from agentworld_core.manifests.pod_template import FollowerTemplate, PodTemplate, ValidatorTemplate
 from agentworld_core.manifests.resources import World
 from agentworld_core.planning.topology import IMPLIED_LABEL, Topology
 from agentworld_operator.resources.given_metadata import GivenMetadata
@@ -38,6 +38,7 @@ from agentworld_operator.resources.objects import Object
 DEFAULTS_VARIABLE = "WORLD_DEFAULTS"
 
 _Template = TypeVar("_Template", bound=PodTemplate)
+_VALIDATOR_RESOURCES, _FOLLOWER_RESOURCES = PodTemplate().resources, FollowerTemplate().resources
 _object_labels, _node_labels = labels("agentworld.dev/", "app.kubernetes.io/"), labels()
 
 
@@ -106,9 +107,7 @@ def _merge_world(world: World, defaults: WorldDefaults, raw_world: Object) -> tu
     sections = {}
     for name in ("validators", "gateway", "observers"):
         section, raw = getattr(world.spec, name), _field(raw_world, "spec", name, "template")
-        template, taken = _merge_template(
-            section.template, defaults, raw, given
-        )
+        template, taken = _merge_template(section.template, defaults, raw, given)
         changes: Object = {"template": template}
         has_policy = name != "validators" and world.spec.network.network_policy
         if has_policy and section.network_policy_peers is None and defaults.network_policy_peers is not None:
@@ -124,17 +123,21 @@ def _merge_world(world: World, defaults: WorldDefaults, raw_world: Object) -> tu
 def _merge_template(
     template: _Template, defaults: WorldDefaults, raw: Object, given: GivenMetadata
 ) -> tuple[_Template, Object]:
-    """Return a pod template with the defaults, and the values that it has taken from them. ``raw`` is its manifest."""
+    """Return a pod template with the defaults, and the values that it has taken from them. ``raw`` is its manifest.
+
+    A replica that is leaving keeps its last template, which may have values that the World's manifest has dropped.
+    """
+    built_in = _FOLLOWER_RESOURCES if isinstance(template, FollowerTemplate) else _VALIDATOR_RESOURCES
     taken: Object = {}
     changes: Object = {
         "pod_labels": {**given.labels, **template.pod_labels},
         "pod_annotations": {**given.annotations, **template.pod_annotations},
     }
-    if any(defaults.resources.values()) and not raw.get("resources"):
-        changes["resources"] = taken["resources"] = _merge_resources(template.resources, defaults.resources)
-    if defaults.node_selector and raw.get("nodeSelector") is None:
+    if any(defaults.resources.values()) and not raw.get("resources") and template.resources == built_in:
+        changes["resources"] = taken["resources"] = _merge_resources(built_in, defaults.resources)
+    if defaults.node_selector and raw.get("nodeSelector") is None and not template.node_selector:
         changes["node_selector"] = taken["nodeSelector"] = defaults.node_selector
-    if defaults.tolerations and raw.get("tolerations") is None:
+    if defaults.tolerations and raw.get("tolerations") is None and not template.tolerations:
         changes["tolerations"], taken["tolerations"] = defaults.tolerations, list(defaults.tolerations)
     if isinstance(template, ValidatorTemplate):
         storage = template.storage

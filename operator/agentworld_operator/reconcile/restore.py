@@ -10,7 +10,8 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_name
@@ -115,8 +116,7 @@ async def _restore_from_bucket(scope: WorldScope) -> AdoptionResult:
     if handoff.renewal is not None:
         # The search has generated new validator keys. Store them in a handoff Secret first: if the operator were killed
         # before the genesis exists, it would generate different ones.
-        secret = handoff.manifest(world.name)
-        await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
+        await _create_unowned(scope, handoff.manifest(world.name))
         return AdoptionResult(blocker=(reasons.STARTING, "generating new keys for the validators"))
     return await _initialize(scope, handoff)
 
@@ -244,9 +244,15 @@ async def _create_missing_resources(scope: WorldScope, handoff: RestoreHandoff) 
     created = []
     for manifest in (*secrets, *members):
         if await kube.get(manifest["kind"], namespace, name_of(manifest)) is None:
-            await kube.create({**manifest, "metadata": {**manifest["metadata"], "namespace": namespace}})
+            await _create_unowned(scope, manifest)
             created.append(f"{manifest['kind']} {name_of(manifest)}")
     return created
+
+
+async def _create_unowned(scope: WorldScope, manifest: Mapping[str, Any]) -> None:
+    """Create an object that the World does not own. An admission policy may still require the default labels."""
+    metadata = {**manifest["metadata"], "namespace": scope.world.metadata.namespace}
+    await scope.context.kube.create(scope.applier.given.stamp({**manifest, "metadata": metadata}))
 
 
 async def _create_keys(scope: WorldScope, handoff: RestoreHandoff, replicas: Sequence[Validator]) -> list[str]:

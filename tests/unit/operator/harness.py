@@ -8,6 +8,7 @@ from typing import Any
 
 from agentworld_operator.cache.references import REFERENCED_KINDS
 from agentworld_operator.errors import Conflict
+from agentworld_operator.plan.defaults import NO_DEFAULTS
 from agentworld_operator.plan.pods import Image
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.outcome import Outcome
@@ -33,14 +34,14 @@ class Harness:
         self.nodes = FakeNodes(self.kube, name)
         self.now_ms = START_MS
         self.outcome = Outcome()
-        self.image = "node:1"
+        self.image, self.defaults = "node:1", NO_DEFAULTS
         self.run: Callable[[Work[Any], Context], Awaitable[Any]] = lambda work, context: work(context)
         """Gives a reconcile its view of the API server, like the operator's ``Runner``."""
         self.restart()
 
     def restart(self) -> None:
-        """Restart the operator with ``image`` as its default image, discarding its in-memory state."""
-        settings = Settings(image=Image(reference=self.image), own_namespace="operators")
+        """Restart the operator with ``image`` and ``defaults`` as its settings, discarding its in-memory state."""
+        settings = Settings(image=Image(reference=self.image), own_namespace="operators", world_defaults=self.defaults)
         self.nodes.now_ms = lambda: self.now_ms
         self.context = Context(kube=self.kube, nodes=self.nodes, settings=settings, now_ms=lambda: self.now_ms)
 
@@ -48,7 +49,7 @@ class Harness:
         """Return an independent copy of the cluster with a newly started operator."""
         twin = Harness(self.name)
         twin.kube, twin.nodes = copy.deepcopy((self.kube, self.nodes))
-        twin.now_ms = self.now_ms
+        twin.now_ms, twin.defaults = self.now_ms, self.defaults
         twin.restart()
         return twin
 

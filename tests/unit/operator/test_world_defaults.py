@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 from collections.abc import Iterable
 from typing import Any
@@ -12,8 +11,10 @@ import pytest
 from agentworld_core.errors import InvalidField
 from agentworld_operator.plan.defaults import parse_defaults
 from agentworld_operator.settings import settings_from
+from tests.unit.operator import buckets
 from tests.unit.operator.fake_kube import Object
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.test_key_backup import decrypted_backup
 from tests.unit.operator.test_modules import Cluster, cluster  # noqa: F401 - a fixture
 
 METADATA = {"labels": {"team": "sim"}, "annotations": {"example.com/contact": "ada"}}
@@ -31,9 +32,8 @@ LARGE_WORLD = {
 
 def install(harness: Harness, **defaults: Any) -> None:
     """Restart the operator with these defaults, as `helm upgrade` does."""
+    harness.defaults = parse_defaults(json.dumps(defaults))
     harness.restart()
-    settings = dataclasses.replace(harness.context.settings, world_defaults=parse_defaults(json.dumps(defaults)))
-    harness.context = dataclasses.replace(harness.context, settings=settings)
 
 
 async def start(defaults: dict[str, Any], **spec: Any) -> Harness:
@@ -195,6 +195,48 @@ async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_defa
     assert "validators" not in harness.world["defaults"]
     assert "networkPolicyPeers" not in harness.world["defaults"]["gateway"]
     assert (pod_spec(harness, "extra")["nodeSelector"], resources(harness, "extra")) == ({"pool": "own"}, WITH_ONE_CORE)
+
+
+async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped() -> None:
+    own = {"resources": {"limits": {"cpu": "3"}}, "nodeSelector": {"pool": "own"}}
+    harness = await start(EVERYTHING, validators={"replicas": 5, "template": own})
+    harness.apply("World", "aurora", validators={"replicas": 4, "template": None})
+    await harness.once()
+    assert harness.status("Validator", "aurora-4")["defaults"].keys() == {"tolerations", "storageClassOfNewVolumes"}
+    await harness.settle(limit=120)
+    assert [resources(harness, name) for name in harness.kube.names("Validator")] == [WITH_ONE_CORE] * 4
+
+
+async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_not_count() -> None:
+    harness = await start(ONE_CORE)
+    harness.apply("Validator", "aurora-0", resources=BUILT_IN)
+    await harness.settle()
+    assert resources(harness, "aurora-0") == WITH_ONE_CORE
+    assert harness.condition("World", "aurora", "FieldsEffective")[0] == "True"
+
+
+@pytest.mark.slow
+@pytest.mark.real_time  # The object store uses its own threads.
+@pytest.mark.parametrize("new_keys", [False, True])
+async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_cluster(
+    monkeypatch: pytest.MonkeyPatch, new_keys: bool
+) -> None:
+    before, harness, _, _ = await buckets.lost_world()
+    install(before, **EVERYTHING | {"labels": {"team": "former"}})
+    before.apply("Validator", "store", world="aurora", roles=["storage"])
+    before.apply("Validator", "aurora-1", roles=["validator", "storage", "gateway"])
+    await before.settle(limit=120)
+    backup = json.dumps(decrypted_backup(before).manifests)
+    assert [word for word in ("former", "given", "pool", "fast", "limits", "agents") if word in backup] == []
+    buckets.Buckets(monkeypatch).fill("old", before, ("", 6))
+    install(harness, **METADATA)
+    sent = record_creations(harness)
+    buckets.apply(harness, identityRef=buckets.IDENTITY, newKeys=new_keys)
+    for _ in range(5):
+        await harness.once()
+    assert {"store", "aurora-genesis"} <= {obj["metadata"]["name"] for obj in sent}
+    unlabeled = [obj for obj in sent if obj["kind"] != "Event" and "team" not in obj["metadata"].get("labels", {})]
+    assert [f"{obj['kind']} {obj['metadata']['name']}" for obj in unlabeled] == []
 
 
 async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy() -> None:
