@@ -17,7 +17,7 @@ from agentworld_cli.live_text import LiveText
 from agentworld_cli.local_worlds import world_arguments
 from agentworld_cli.output import console, labeled, print_pairs, rows_text
 from agentworld_client.nodes.disk_time import WARNING_SECONDS, describe_time_left
-from agentworld_client.nodes.status import BACKUP_DAMAGED
+from agentworld_client.nodes.status import BACKUP_DAMAGED, NO_KEYS
 from agentworld_control.conditions import RULES_FAILING
 from agentworld_control.modules.observed import describe_undeclared
 from agentworld_core.manifests.fields import format_duration
@@ -224,10 +224,14 @@ def print_world(state: WorldState) -> None:
 
 
 def _print_backup(state: WorldState) -> None:
-    if (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in state.storage.bucket_problem:
+    problem = state.storage.bucket_problem
+    if problem == NO_KEYS:
+        console.print(labeled("backup", "red", "the bucket has no keys, so it cannot restore the world"))
+    elif (bucket_height := state.storage.bucket_height) and BACKUP_DAMAGED not in problem:
         recovery_point_ms = state.storage.recovery_point_ms
         suffix = f" (recovery point {format_duration(recovery_point_ms)})" if recovery_point_ms else ""
-        console.print(labeled("backup", "green", f"the bucket has all blocks up to {bucket_height}{suffix}"))
+        color = "yellow" if problem else "green"
+        console.print(labeled("backup", color, f"the bucket has all blocks up to {bucket_height}{suffix}"))
     if blocks := state.storage.bucket_needed_blocks:
         progress = describe_backfill(blocks, state.storage.bucket_needed_ms)
         console.print(labeled("history", "yellow", f"the bucket is still needed: {progress}"))

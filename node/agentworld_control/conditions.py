@@ -219,8 +219,8 @@ NOT_RESTORED = "NotRestored"
 #: Action: Fix the cause in the message. See docs/operations/backup-and-restore.md.
 BUCKET_UNCHECKED = "BucketUnchecked"
 
-#: The backup has missed its recovery point, or the bucket does not accept blocks, does not return pruned blocks, or is
-#: missing the keys of a World that was restored from a key backup.
+#: The backup has missed its recovery point, or the bucket does not accept blocks, does not return pruned blocks, or has
+#: no key backup because `spec.backup.recipients` is empty.
 #: Action: Check the bucket. If nodes are still uploading older blocks, the condition clears automatically, and
 #: `status.storage.bucketHeight` shows their progress. See docs/operations/backup-and-restore.md.
 NOT_BACKED_UP = "NotBackedUp"

@@ -138,6 +138,7 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     - another living instance of this party;
     - lost blocks;
     - a data directory that is full or locked;
+    - a bucket from which the world cannot be restored;
     - missing or invalid keys;
     - a node whose engine cannot run modules;
     - a postponed beat (the periodic event that advances the world's time);
@@ -199,6 +200,8 @@ def _find_storage_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
         if fault := find_storage_fault(item):
             stopped.setdefault(fault, []).append(name)
     yield from ((reason, f"{listing(names)}: {message}") for (reason, message), names in stopped.items())
+    if bucket_problem := observed.storage.bucket_problem:
+        yield reasons.NOT_BACKED_UP, bucket_problem
 
 
 def find_storage_fault(status: NodeStatus | None) -> tuple[str, str] | None:

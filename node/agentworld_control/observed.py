@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from agentworld_client.nodes import clock_skew
 from agentworld_client.nodes.status import (
@@ -73,6 +73,8 @@ class ObservedWorld(Observation):
 
     lacked_before: Mapping[str, Collection[str]] = dataclasses.field(default_factory=dict)
     """The previous result of ``lacking`` for each revocation that was known then, by key ID."""
+    known_problems: Sequence[Mapping[str, str]] = ()
+    """The rows that the previous reconcile has recorded. See the module ``known_problems``."""
 
     def can_vote(self, node: NodePlan) -> bool:
         """Return whether a validator is an active member, is in sync, and has a valid signing key."""

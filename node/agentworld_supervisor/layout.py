@@ -45,7 +45,7 @@ TOP_LEVEL_NAMES = "|".join(
     [
         "access|deployments|keys|nodes|revocations|secrets|tokens|unsigned",
         written(r"(genesis|directory|next-directory|renewal)\.cbor|invitation|share\.(json|private|([0-9.]+\.)?pem)"),
-        written(r"(supervisor|lease|reconcile|peers|settings|gateway|time|instance|confirmations)\.json"),
+        written(r"(supervisor|lease|reconcile|peers|settings|gateway|time|instance|confirmations|problems)\.json"),
         r"supervisor\.(log|out)(\.1)?|(lease|reconcile)\.json\.[0-9]{12}|\.(world\.json|links)\..+",
     ]
 )

@@ -37,7 +37,7 @@ from agentworld_control.signature_collector import (
     merge_stored_signatures,
 )
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import AgentKey, World, WorldModule
@@ -126,6 +126,8 @@ class WorldReconciler:
         self._height_saved_at_ms = 0
         self._last_backup_error = ""
         self._lacking = world_dir.lacking_nodes()
+        self._known_problems: Sequence[Mapping[str, str]] = world_dir.known_problems()
+        self._stored_problems = self._known_problems
 
     def initialize(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
         """Create the world's missing network identities, keys, node configurations and genesis, and return the genesis.
@@ -252,6 +254,7 @@ class WorldReconciler:
             members_known_at=observation.members_known_at,
             membership=membership,
             lacked_before=self._lacking,
+            known_problems=self._known_problems,
             unsigned=membership.unsigned,
             comparer=comparer.node_id if comparer else "",
             double_votes=[(item.validator_id, item.key_id) for status in statuses.values() for item in status.evidence],
@@ -270,6 +273,18 @@ class WorldReconciler:
             missing_secrets=missing_secrets,
             dead_letters={name: status.alerts.dead for name, status in statuses.items()},
         )
+
+    def remember_problems(self, rows: Sequence[Mapping[str, str]]) -> None:
+        """Keep the known problems of the new status for the next reconcile, and for the next supervisor."""
+        previous, self._known_problems = self._known_problems, [*rows]
+        if self._known_problems == self._stored_problems:
+            return
+        try:
+            self._world_dir.save_known_problems(rows)
+            self._stored_problems = self._known_problems
+        except AgentWorldError as error:  # a full disk must not hide the status that reports it
+            if self._known_problems != previous:
+                log.warning("failed to store the known problems, and will retry: %s", error)
 
     def _record_confirmations(self, observed: ObservedLocalWorld) -> None:
         lacking = {key_id: observed.lacking(key_id) for key_id in observed.membership.statements}

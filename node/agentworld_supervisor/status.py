@@ -231,6 +231,8 @@ class WorldState:
     conditions: tuple[Mapping[str, Any], ...] = ()
     waits: tuple[Mapping[str, Any], ...] = ()
     """The deadline of each operation that ``conditions`` reports as pending, like a World's ``status.waits``."""
+    known_problems: tuple[Mapping[str, str], ...] = ()
+    """The problems that outlast their nodes, like a World's ``status.knownProblems``."""
     settled: bool = False
     stalled: bool = False
     progress: str = ""

@@ -16,6 +16,14 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, mark_unobserved, merge_findings
+from agentworld_control.known_problems import (
+    find_unchecked,
+    list_problems,
+    recall_missing,
+    record_problems,
+    summarize_storage,
+    with_recalled,
+)
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM, STORAGE_FULL, STORAGE_LOCKED
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
@@ -53,7 +61,7 @@ They change constantly during a start or a key rotation, and the tables of nodes
 # settle fail on a problem. Unreachable or slow validators may recover automatically. A world with a wrong clock, a
 # nearly full state or a postponed beat must still start, because only a running world can get a higher limit or
 # corrected rules. The same holds for a full or locked data directory, whose node resumes by itself. A rehearsal with a
-# copy must not make the commands of its original fail.
+# copy must not make the commands of its original fail, and a failing backup blocks no change to the world.
 _WARNING_REASONS = (
     reasons.NODES_NOT_READY,
     reasons.QUORUM_LOST,
@@ -64,6 +72,7 @@ _WARNING_REASONS = (
     reasons.STATE_NEARLY_FULL,
     reasons.BEAT_POSTPONED,
     reasons.WORLD_COPIED,
+    reasons.NOT_BACKED_UP,
 )
 _ACCESS_WARNING_REASONS = (reasons.ACCESS_PENDING, reasons.NODES_UNREACHABLE, reasons.CERTIFICATE_EXPIRING_SOON)
 
@@ -83,7 +92,7 @@ def build_status(
     state = with_findings(base, observed, faults=faults, access=result.access_conditions)
     newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocation_states(observed))
-    storage = observed.storage
+    storage = summarize_storage(observed, find_unchecked(observed))
     # The nodes share one disk. A gateway can stop first, and the validators then see no more growth.
     if any(status.storage_seconds_left == 0 for status in observed.statuses.values()):
         storage = dataclasses.replace(storage, seconds_left=0)
@@ -189,6 +198,9 @@ def with_findings(
     deadlines = check_deadlines(observed, findings, base.waits)
     findings += deadlines.overdue
     problems = [item for item in findings if item.type == reasons.DEGRADED and item.reason not in _WARNING_REASONS]
+    # A last known state is only a note. It must not fail the command that starts the nodes which can check it.
+    found, unchecked = [*list_problems(observed, findings)], find_unchecked(observed)
+    findings = with_recalled(findings, recall_missing(observed, unchecked, found))
     conditions = [*merge_findings(findings), *access]
     findings += [item for item in access if item.status != TRUE]
     problems += [item for item in access if item.status != TRUE and item.reason not in _ACCESS_WARNING_REASONS]
@@ -199,6 +211,7 @@ def with_findings(
         base,
         conditions=tuple(serialize_conditions(conditions, previous, now_ms=observed.now_ms)),
         waits=deadlines.waits,
+        known_problems=tuple(record_problems(found, unchecked)),
         problems=tuple(f"{item.reason}: {item.message}" for item in problems),
         notes=tuple(
             dict.fromkeys(f"{item.reason}: {item.message}" for item in findings if item.reason not in without_note)
@@ -360,9 +373,7 @@ def _restart_notes(observed: ObservedLocalWorld, fleet: Fleet) -> Iterator[str]:
 
 
 def _backup_notes(observed: ObservedLocalWorld) -> Iterator[str]:
-    """Yield a note if the bucket backup has a problem. It is only a note, because it blocks no change to the world."""
-    if problem := observed.storage.bucket_problem:
-        yield f"{reasons.NOT_BACKED_UP}: {problem}"
+    """Yield a note if the bucket is that of another world, of which this directory has held a copy."""
     if WorldDir(observed.folder).is_original_bucket(observed.topology.world.spec.storage.object_store):
         yield (
             f"{reasons.NOT_BACKED_UP}: this directory held a copy of another world, whose backup is at the same"

@@ -577,6 +577,7 @@ class Supervisor:
         self._directory = membership.directory or self._directory
         self._membership = membership
         self.state = build_status(result, fleet, self._poller, base=self.state, other_faults=copy_faults)
+        reconciler.remember_problems(self.state.known_problems)
         if reconciler.declared is not self._declared:
             # New manifests were applied during this reconcile, so its result does not reflect them yet.
             self.state = dataclasses.replace(self.state, settled=False)

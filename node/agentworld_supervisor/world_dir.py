@@ -26,6 +26,7 @@
     keys/identities/              a backup copy of each node's network identity
     revocations/<key id>.cbor     signed revocations
     confirmations.json            the nodes that have yet to confirm each revocation
+    problems.json                 the problems that stay in the status until a node has checked them again
     next-directory.cbor           the pending membership directory, if one is waiting for a block or for signatures
     directory.cbor                for a party: the latest known membership directory, with the others' addresses
     renewal.cbor                  the draft that gives a restored world new validator keys, until it is fully signed
@@ -55,6 +56,7 @@ from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
 from agentworld_control.backend import SignedDocuments, key_reuse_error
+from agentworld_control.known_problems import parse_problems, record_problems
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode, encode
@@ -615,6 +617,18 @@ class WorldDir:
     def save_lacking_nodes(self, lacking: Mapping[str, Sequence[str]]) -> None:
         """Store the nodes that have yet to confirm each revocation, so that a restart reopens none."""
         self._write_json(self.folder / "confirmations.json", lacking)
+
+    def known_problems(self) -> list[dict[str, str]]:
+        """Return the rows that ``save_known_problems`` has stored."""
+
+        def parse(data: bytes) -> list[dict[str, str]]:
+            return record_problems(parse_problems(json.loads(data)), ())
+
+        return self.read(self.folder / "problems.json", parse) or []
+
+    def save_known_problems(self, rows: Sequence[Mapping[str, str]]) -> None:
+        """Store the problems that outlast their nodes, so that a restart clears none."""
+        self._write_json(self.folder / "problems.json", rows)
 
     def save_reached(self, height: int) -> None:
         """Store a block height that the world is known to have reached."""

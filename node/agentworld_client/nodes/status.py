@@ -635,7 +635,7 @@ BACKUP_DAMAGED = "the backup is damaged"
 """The words that introduce damage in a bucket problem, and in the log of a node."""
 NO_KEYS = (
     "the bucket has no key backup, so the world cannot be restored from the bucket alone: add an age public key to"
-    " spec.backup.recipients, or back up the keys yourself"
+    " spec.backup.recipients"
 )
 
 

@@ -26,6 +26,8 @@ from agentworld_core.manifests.fields import (
 
 MAX_ALERT_CODE = 64
 MAX_TERMINATIONS = 32
+MAX_KNOWN_PROBLEMS = 64
+MAX_PROBLEM_LENGTH = 1024
 
 Number = Annotated[int | None, integer(0, 2**53 - 1)]
 # A number of nodes or keys. The bound is far above a world's limits, because the API server must also accept the status
@@ -379,6 +381,16 @@ class Termination:
 
 
 @dataclass(frozen=True, kw_only=True)
+class KnownProblem:
+    """A problem that stays in the conditions until a check shows that it has ended."""
+
+    reason: CamelCaseWord  #: Reason of the condition.
+    message: Annotated[str, text(MAX_PROBLEM_LENGTH)]  #: Last known message.
+    node: ObjectName = ""  #: Node that has the problem.
+    subject: Annotated[str, text(512)] = ""  #: Identifier of the key, bucket or edit that it concerns.
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorldStatus:
     """Most recently observed state of the World. The operator derives it, and rebuilds it if it is lost."""
 
@@ -432,6 +444,8 @@ class WorldStatus:
     evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, unique_by=["hash"])] = ()
     #: Latest OOM kill, exit, eviction and disruption of each pod, newest first. At most 32 are listed.
     terminations: Annotated[tuple[Termination, ...], items(section(Termination), MAX_TERMINATIONS)] = ()
+    #: Internal record of the problems that outlast their nodes.
+    known_problems: Annotated[tuple[KnownProblem, ...], items(section(KnownProblem), MAX_KNOWN_PROBLEMS)] = ()
     #: Readiness and address of the observers. Not set if the world has no observers.
     observers: Observers | None = None
     #: Replication of the ledger across the validators and the bucket. A complete copy has all blocks and all data that

@@ -28,6 +28,7 @@ from agentworld_operator.reconcile.transfer import TransferResult
 from agentworld_operator.reconcile.workloads import WorkloadResult
 from agentworld_operator.status.alerts import dead_letter_counts, redelivery_rows
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.known_problems import read_problems
 from agentworld_operator.status.world import read_lacking_nodes
 
 
@@ -111,6 +112,7 @@ def assemble_facts(
         topology=dataclasses.replace(scope.topology, overridden_fields=results.overruled_fields or ()),
         now_ms=scope.now_ms,
         last_leader=scope.last_leader,
+        known_problems=read_problems(scope.stored_status),
         limits=scope.context.last_limits(scope.snapshot.raw_world).for_spec(scope.world),
         # Adoption and genesis
         blocker=results.adoption.blocker,
@@ -142,6 +144,7 @@ def assemble_facts(
         transfer_wait=changes.transfer.waiting_for if changes is not None else "",
         # Pods and volumes
         cluster=cluster,
+        is_applied=changes is not None,
         unusable_references=(*results.sinks.bundle_problems, *results.missing_inputs),
         followers=cluster.running_followers,
         serves_clients=serves_clients(cluster.gateways, statuses),

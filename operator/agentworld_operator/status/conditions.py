@@ -10,17 +10,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from agentworld_client.nodes.status import NO_KEYS
 from agentworld_control import conditions as reasons
 from agentworld_control.access_status import select_faults
 from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true, unknown
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import NODE_DEPENDENT_TYPES, evaluate_health, merge_findings
+from agentworld_control.known_problems import recall_missing, record_problems, with_recalled
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.access import exposure_findings
 from agentworld_operator.resources import objects
 from agentworld_operator.status.dead_nodes import progress_with_advice, with_advice
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.known_problems import find_unchecked, list_problems
 from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
 from agentworld_operator.status.placement import check_placement
 from agentworld_operator.status.progress import world_progress
@@ -29,8 +30,8 @@ from agentworld_util.text import listing
 
 def world_conditions(
     facts: WorldFacts, stored: StoredConditions, *, waits: Sequence[Mapping[str, Any]]
-) -> tuple[list[Condition], list[dict[str, str]], Progress]:
-    """Return the health conditions of a World, the new value of ``status.waits``, and its progress.
+) -> tuple[list[Condition], list[dict[str, str]], list[dict[str, str]], Progress]:
+    """Return the health conditions of a World, the new ``status.waits`` and ``knownProblems``, and its progress.
 
     ``status.waits`` holds a deadline for each change that the World waits for, such as a rollout. ``stored`` and
     ``waits`` are the conditions and deadlines from the previous reconcile.
@@ -50,11 +51,14 @@ def world_conditions(
     optional = [*facts.access_conditions, *islice(exposure, 1)]
     progress = world_progress(facts, [*findings, *cluster_waits, *optional])
     optional += filter(None, [facts.limits.condition])
+    # This comes after the progress, because a problem that cannot be checked must not stall a deployment.
+    found, unchecked = [*list_problems(facts, findings)], find_unchecked(facts)
+    findings = with_recalled(findings, recall_missing(facts, unchecked, found))
     advice = facts.cluster.dead_node_advice
     conditions = [
         with_advice(item, advice) if _takes_advice(item) else item for item in (*merge_findings(findings), *optional)
     ]
-    return conditions, list(deadlines.waits), progress_with_advice(progress, advice)
+    return conditions, list(deadlines.waits), record_problems(found, unchecked), progress_with_advice(progress, advice)
 
 
 def _with_hibernation_advice(findings: Sequence[Condition], advice: str) -> list[Condition]:
@@ -175,11 +179,6 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
             yield reason, "; ".join(messages)
     if facts.agent_seed_problems:
         yield reasons.AGENT_KEYS_MISSING, f"spec.agentKeySecrets: {'. Also, '.join(facts.agent_seed_problems)}"
-    # A backup without keys is acceptable, because the user may keep them elsewhere. But a World that was restored with
-    # the keys in a bucket evidently depends on them being there.
-    restore, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
-    if problem and (problem != NO_KEYS or (restore is not None and restore.identity_ref is not None)):
-        yield reasons.NOT_BACKED_UP, problem
     lease_problem = facts.find_lease_problem()
     if lease_problem is not None:
         yield lease_problem

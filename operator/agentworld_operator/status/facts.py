@@ -69,6 +69,8 @@ class WorldFacts(ObservedWorld):
 
     unusable_references: tuple[str, ...] = ()
     """A message for an unusable CA bundle, and for each missing ConfigMap or Secret of a pod template."""
+    is_applied: bool = False
+    """Whether this reconcile has applied the volumes, pods and routes, and would have found their problems."""
     transfer_wait: str
     """The reason why a requested transfer of the leader's Lease has not finished, or an empty string."""
     volume_problems: Mapping[str, tuple[str, str]]

@@ -18,6 +18,7 @@ from agentworld_operator.resources.status import (
 from agentworld_operator.status.dead_nodes import append_advice, progress_with_advice
 from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
+from agentworld_operator.status.known_problems import recall_for_validator
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import validator_progress
 from agentworld_operator.status.unstored import report_unstored, withhold_generation
@@ -49,6 +50,8 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     degraded = report_unstored(facts, stored, degraded)
     progress = validator_progress(facts, node, ready=ready, degraded=degraded)
     progress = progress_with_advice(progress, facts.cluster.dead_node_advice)
+    if degraded.status != TRUE:
+        degraded = recall_for_validator(facts, node.name) or degraded
     conditions = [
         ready,
         _in_sync_condition(facts, node),

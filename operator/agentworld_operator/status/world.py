@@ -11,10 +11,10 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from agentworld_client.nodes.status import BACKUP_DAMAGED
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, kstatus_conditions, true, unknown
 from agentworld_control.health import mark_unobserved
+from agentworld_control.known_problems import summarize_storage
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.manifests.statuses import WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
@@ -36,6 +36,7 @@ from agentworld_operator.status.alerts import alert_totals
 from agentworld_operator.status.conditions import world_conditions
 from agentworld_operator.status.evidence import evidence_rows
 from agentworld_operator.status.facts import WorldFacts
+from agentworld_operator.status.known_problems import find_unchecked
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_util.clock import timestamp
 
@@ -49,12 +50,15 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
     world = facts.topology.world
     before = stored.get("status") or {}
     rows = [*facts.replay_rows]
-    conditions, waits, progress = world_conditions(facts, conditions_of(stored), waits=before.get("waits") or [])
+    conditions, waits, problems, progress = world_conditions(
+        facts, conditions_of(stored), waits=before.get("waits") or []
+    )
     result = fit_to_schema(
         WorldStatus,
         {
             **status_with_progress(stored, conditions, progress, now_ms=facts.now_ms),
             "waits": waits,
+            "knownProblems": problems,
             "phase": world_phase(facts, conditions),
             # Keep the hash if the genesis is lost, because it is needed to verify a recovered one.
             "genesisHash": facts.genesis_hash or before.get("genesisHash"),
@@ -344,7 +348,7 @@ def _observer_status(facts: WorldFacts) -> dict[str, Any]:
 
 
 def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, Any]:
-    summary = facts.storage
+    summary = summarize_storage(facts, find_unchecked(facts))
     fields = {
         "holders": summary.holders,
         "wanted": summary.wanted,
@@ -368,13 +372,10 @@ def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, A
     bucket_time = str(before.get("bucketTime") or "")
     if summary.bucket_complete_ms > milliseconds_of(bucket_time):
         bucket_time = timestamp(summary.bucket_complete_ms)
-    # Only a running node can tell that damage is gone. The operator reads no more than the end of the bucket.
-    last_problem = str(before.get("bucketProblem") or "")
-    damage = last_problem if is_stopped and BACKUP_DAMAGED in last_problem else ""
     return fields | {
         "bucketLocation": location,
-        "bucketComplete": summary.bucket_complete and not damage,
-        "bucketProblem": damage or summary.bucket_problem or _unchecked_bucket_note(facts),
+        "bucketComplete": summary.bucket_complete,
+        "bucketProblem": summary.bucket_problem or _unchecked_bucket_note(facts),
         "bucketHeight": summary.bucket_height if _is_bucket_height_known(facts) else before.get("bucketHeight") or 0,
         **({"recoveryPoint": format_duration(summary.recovery_point_ms)} if summary.recovery_point_ms else {}),
         **({"bucketTime": bucket_time} if bucket_time else {}),
@@ -411,15 +412,18 @@ def _is_bucket_height_known(facts: WorldFacts) -> bool:
 
 
 def _unchecked_bucket_note(facts: WorldFacts) -> str:
-    """Return an explanation if the operator could not check a hibernated World's bucket with workload identity."""
+    """Return an explanation if the operator could not check a hibernated World's bucket."""
     spec = facts.topology.world.spec
     is_stopped = spec.hibernated and not any(pod.exists for pod in facts.cluster.validators.values())
     store = spec.storage.object_store
-    if not (is_stopped and store and store.uses_workload_identity) or facts.own_backup is not None:
+    if not (is_stopped and store and facts.genesis_hash) or facts.own_backup is not None:
         return ""
+    needs = "access to the bucket"
+    if store.uses_workload_identity:
+        needs = f"a cloud identity of its own and a grant in its variable {GRANTS_VARIABLE}"
     return (
-        "the operator could not check that the last blocks are in the bucket. It needs a cloud identity of its own and"
-        f" a grant in its variable {GRANTS_VARIABLE}; its log has the details. Keep the volumes until then"
+        f"the operator could not check that the last blocks are in the bucket. It needs {needs}; its log has the"
+        " details. Keep the volumes until then"
     )
 
 

@@ -80,7 +80,7 @@ async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> N
     assert harness.world["storage"]["bucketHeight"] == last, "it stays known"
 
 
-async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_world(
+async def test_backup_without_keys_is_incomplete_and_degrades_the_world(
     text_snapshot: SnapshotAssertion,
 ) -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
@@ -91,9 +91,6 @@ async def test_backup_without_keys_is_incomplete_and_degrades_only_a_restored_wo
     harness.nodes.bucket_ms += 7_200_000
     await harness.settle()
     assert harness.world["storage"]["bucketTime"] == "2026-01-01T00:00:00Z"
-    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "people may keep the keys"
-    harness.apply("World", "aurora", restore={"identityRef": {"name": "key"}})
-    await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
     text = harness.message("World", "aurora", "Degraded")
     assert "spec.backup.recipients" in text

@@ -274,6 +274,7 @@ class OneMachine:
     async def once(self) -> WorldState:
         seen = await self.driver.run_once()
         self.base = build_status(seen, self.fleet, self.poller, base=self.base)
+        self.driver.remember_problems(self.base.known_problems)
         return self.base
 
     async def passes(self, count: int) -> WorldState:

@@ -5051,6 +5051,22 @@ spec:
                       format: date-time
                     id:
                       type: string
+              knownProblems:
+                description: Internal record of the problems that outlast their nodes.
+                type: array
+                items:
+                  type: object
+                  required: [reason, message]
+                  properties:
+                    reason:
+                      type: string
+                      pattern: ^[A-Z][A-Za-z0-9]*$
+                    message:
+                      type: string
+                    node:
+                      type: string
+                    subject:
+                      type: string
               observers:
                 description: Readiness and address of the observers. Not set if the world has no observers.
                 type: object
