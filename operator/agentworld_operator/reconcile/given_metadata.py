@@ -36,8 +36,11 @@ def _plan_patches(scope: WorldScope) -> Iterator[tuple[Object, Object]]:
             yield from ((live, applier.given.patch_for(live)) for live in applier.owned(kind).values())
     volumes = {validator.name: validator.spec.storage for validator in scope.topology.validators}
     for claim in applier.owned("PersistentVolumeClaim").values():
-        if storage := volumes.get(label(claim, VALIDATOR_LABEL)):
-            yield claim, claim_metadata(storage).patch_for(claim)
+        name = label(claim, VALIDATOR_LABEL)
+        if name in volumes:
+            yield claim, claim_metadata(volumes[name]).patch_for(claim)
+        elif name.removeprefix(f"{scope.world.name}-").isdecimal():  # the retained volume of a former replica
+            yield claim, claim_metadata(scope.world.spec.validators.template.storage).patch_for(claim)
 
 
 async def _sync_module_objects(scope: WorldScope) -> None:

@@ -26,6 +26,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.agent_keys.reconcile import reconcile_agent_keys
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.modules import reconcile as modules
+from agentworld_operator.plan.defaults import WorldDefaults
 from agentworld_operator.plan.files import read_rekey
 from agentworld_operator.reconcile import bucket, former_worlds, governed
 from agentworld_operator.reconcile.backend import keys_in
@@ -206,7 +207,8 @@ class SimulatedCluster(SimulatedPlane):
         self._assigner, self.cache = KeyAssigner(), None
         self._seen_version, self._due_ms = -1, 0
 
-    def upgrade(self) -> None:
+    def upgrade(self, defaults: WorldDefaults) -> None:
+        self.harness.defaults = defaults
         self.harness.image = "node:9" if self.harness.image == "node:1" else "node:1"
         self.restart()
 

@@ -13,9 +13,11 @@ from agentworld_core.membership.directory import find_member, trusted_key_ids
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, is_banned
+from agentworld_operator.plan.defaults import world_with_defaults
 from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.resources.status import milliseconds_of
 from tests.simulation.control.cluster import SimulatedCluster
+from tests.simulation.control.defaults import check_metadata
 from tests.simulation.control.lagging import LaggingCache
 from tests.simulation.control.oracles import Oracles, is_generated, missing_from, require
 from tests.simulation.control.patch_oracles import USER_FIELDS, PatchOracles
@@ -124,7 +126,8 @@ class ClusterOracles(Oracles):
 
     def _check_nodes(self) -> None:
         """Check that the nodes of a World that is done run with its settings and its identities."""
-        spec = parse_manifest(self.plane.kube.read(*WORLD)).spec
+        world = self.plane.kube.read(*WORLD)
+        spec = world_with_defaults(parse_manifest(world), self.plane.harness.defaults, world).spec
         is_held = self.plane.condition(WORLD, "Progressing").get("reason") == "RolloutPending"
         for name, node in self.plane.nodes.nodes.items():
             if name not in self.wanted_weights():
@@ -172,6 +175,8 @@ class ClusterOracles(Oracles):
         """Compare the objects with those of a new World with the same resources, which has had no history."""
         fresh = Harness()
         fresh.image, fresh.now_ms = self.plane.harness.image, self.plane.now_ms
+        fresh.defaults = self.plane.harness.defaults
+        fresh.restart()
         for (kind, name), entries in self.plane.own_objects.items():
             fresh.kube.put(self.plane.build_object(kind, name, entries))
         ignored = {"governance": None, "restore": None, "updateStrategy": None}
@@ -185,7 +190,9 @@ class ClusterOracles(Oracles):
             for item in self.plane.resources("Validator").values()
             for field, default in USER_FIELDS["Validator"].items()
         )
-        if has_patches or self.plane.condition(WORLD, "Progressing").get("reason") == "RolloutPending":
+        is_held = self.plane.condition(WORLD, "Progressing").get("reason") == "RolloutPending"
+        check_metadata(actual.values(), fresh.defaults, is_rollout_held=is_held)
+        if has_patches or is_held:
             return
         for key, obj in expected.items():
             if key[0] in _COMPARED_KINDS:

@@ -14,6 +14,7 @@ from typing import Any
 import pyrage
 
 from tests.simulation.control import fields
+from tests.simulation.control.defaults import DEFAULTS
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, User, merged
 
 Step = tuple[str, int]
@@ -405,10 +406,11 @@ async def restart(user: User, _rng: random.Random) -> None:
 
 
 @edit(1, [SIMULATED_CLUSTER])
-async def upgrade(user: User, _rng: random.Random) -> None:
-    """Upgrade the operator, which changes the default image."""
-    user.notes.append("upgrade the operator")
-    user.plane.upgrade()
+async def upgrade(user: User, rng: random.Random) -> None:
+    """Upgrade the operator, which changes the default image, and may change the defaults of all Worlds."""
+    number = rng.randrange(len(DEFAULTS))
+    user.notes.append(f"upgrade the operator, with DEFAULTS[{number}]")
+    user.plane.upgrade(DEFAULTS[number])
 
 
 @edit(3, [SIMULATED_CLUSTER])
