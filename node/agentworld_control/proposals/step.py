@@ -29,7 +29,10 @@ def find_suspension(world: World) -> Blocked | None:
 
 def waiting_for_quorum(world: World) -> Blocked:
     """Return the state of a change whose World cannot commit blocks at the moment."""
-    return Blocked(reasons.WORLD_NOT_READY, f"waiting for a quorum of World {world.name}; see its conditions")
+    message = f"waiting for a quorum of World {world.name}; see its conditions"
+    if world.spec.join is not None:  # the other parties may have a quorum, so that the World is Ready
+        message += ". A party also waits until one of its own validators votes. Start any suspended validator"
+    return Blocked(reasons.WORLD_NOT_READY, message)
 
 
 async def run_step(step: Awaitable[_T], world: World) -> _T | Blocked:

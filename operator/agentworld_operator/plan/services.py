@@ -128,6 +128,8 @@ def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
 
     ``live`` has the World's existing Services by name.
     """
+    if not _uses_load_balancers(topology):
+        return topology  # the port of a former load balancer would become a node port, which the API server refuses
     assigned = {node.name: peer_address(live.get(objects.validator_service(node.name)), ()) for node in topology.nodes}
     nodes = (dataclasses.replace(node, address=node.address or assigned[node.name]) for node in topology.nodes)
     return dataclasses.replace(topology, nodes=tuple(nodes))
@@ -135,11 +137,13 @@ def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
 
 def services_without_address(topology: Topology) -> list[str]:
     """Return the names of the validators' LoadBalancer Services that have yet to provide an address."""
+    members = topology.members if _uses_load_balancers(topology) else ()
+    return [objects.validator_service(node.name) for node in members if not node.address]
+
+
+def _uses_load_balancers(topology: Topology) -> bool:
     join = topology.world.spec.join
-    uses_load_balancers = join is not None and join.service.type == "LoadBalancer"
-    return [
-        objects.validator_service(node.name) for node in topology.members if uses_load_balancers and not node.address
-    ]
+    return join is not None and join.service.type == "LoadBalancer"
 
 
 def pending_load_balancers(topology: Topology, live: Mapping[str, Object]) -> list[str]:

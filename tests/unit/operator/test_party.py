@@ -106,6 +106,15 @@ async def test_each_join_address_gets_a_service_for_its_validator() -> None:
         assert (spec["ports"][0]["port"], spec["publishNotReadyAddresses"]) == (30_001 + number, True)
 
 
+async def test_the_port_of_a_former_load_balancer_does_not_become_a_node_port() -> None:
+    harness = await with_card(join={})
+    harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
+    harness.apply("World", "aurora", join={"service": {"type": "NodePort"}})
+    await harness.once()
+    spec = harness.kube.read("Service", "aurora-0-p2p")["spec"]
+    assert spec["ports"][0]["nodePort"] in range(30_000, 32_768), "the API server accepts no other"
+
+
 async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     harness = await with_card()
     genesis = founded(own_card(harness), *map(card, OTHERS))
