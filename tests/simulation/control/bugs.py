@@ -12,6 +12,7 @@ from agentworld_control import observed
 from agentworld_control.access import AccessInputs, AccessPlan
 from agentworld_control.conditions import true
 from agentworld_control.membership_result import MembershipResult
+from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_operator.plan import edits
 from agentworld_operator.reconcile import access, implied, key_backup, membership, results, world
 from tests.simulation.command import Simulator
@@ -80,6 +81,12 @@ BUGS = [
     Bug("owns the fields that it restores", ("PRUNED",), lambda p: p.setattr(implied, "release_patch", lambda _: {})),
     Bug("acknowledges a refused patch", ("STORED",), lambda p: p.setattr(results, "find_unstored", lambda *_: {})),
     Bug("leaves the peer port open", ("CLOSED",), _leave_peers_open),
+    Bug("forgets a problem with its nodes", ("KNOWN",), lambda p: p.setattr(results, "read_problems", lambda _: ())),
+    Bug(
+        "restores only the declared replicas",
+        ("RESTORED",),
+        lambda p: p.setattr(RestorePoint, "list_members", lambda *_: []),
+    ),
 ]
 
 SIMULATOR = Simulator(

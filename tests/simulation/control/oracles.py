@@ -20,6 +20,8 @@ ORACLES = {
     "STORED": "a patch that a status acknowledges is stored outside its resource",
     "PRUNED": "a pruned manifest is no longer in force, and the next apply has no conflict with the operator",
     "STATUS": "a status that claims the current generation is true of it, and so is an event",
+    "KNOWN": "a known problem stays in the status until something shows that it has ended",
+    "RESTORED": "a restore starts every member with its identity, whatever the number of replicas",
     "CLOSED": "a World that is done admits no client without a token and no unlisted peer, unless it was opened",
     "CONVERGES": "when the edits stop, the World converges, or names a remedy after which it does",
     "TIDY": "no object leaks, and a quiet World causes no write and no event",

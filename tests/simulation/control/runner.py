@@ -23,6 +23,7 @@ import pytest
 from agentworld_core.hashing import content_id
 from agentworld_core.signing import Ed25519Signer
 from tests.simulation.command import Outcome, PlantedBug
+from tests.simulation.control.backups import KnownProblems, troubles_of
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.cluster_oracles import ClusterOracles
 from tests.simulation.control.edits import MACHINE, SIMULATED_CLUSTER, Step, draw_steps, run_step
@@ -107,6 +108,7 @@ class _Run:
     def __init__(self, plane: SimulatedPlane, seed: int, *, trace: int):
         self.plane, self.user, self._trace = plane, User(plane, seed), trace
         self.oracles = (ClusterOracles if isinstance(plane, SimulatedCluster) else Oracles)(plane, self.user)
+        self._known = KnownProblems(plane, self.oracles.reached)
         plane.on_reconcile = self._check
 
     def _check(self) -> None:
@@ -114,6 +116,7 @@ class _Run:
             texts = [text[: 400 * self._trace] for key, text in complaints(self.plane) if key == WORLD]
             self.user.notes.append(f"    step {self.plane.steps}, epoch {len(self.plane.chain)}: {texts[:1]}")
         self.oracles.check()
+        self._known.check()
 
     async def play(self, replicas: int, script: Script) -> Violation | None:
         try:
@@ -134,6 +137,7 @@ class _Run:
         """End the faults of machines, but no edit. Then follow the remedies until no status complains."""
         self.user.notes.append("the edits stop")
         self.plane.heal()
+        troubles_of(self.plane).clear()
         for _ in range(MAX_REMEDIES):
             await self.plane.settle()
             # The overlap of a rotation ends, and a wait passes its deadline.

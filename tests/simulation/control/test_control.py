@@ -26,6 +26,7 @@ REACHED = (
     "module ready",
     "patch not acknowledged",
     "patch stored",
+    "problem outlasts its nodes",
     "remedy followed",
     "resource generated again",
     "restored",
