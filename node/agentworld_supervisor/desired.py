@@ -301,7 +301,7 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
     complaints = []
     for item in declared.items:
         if isinstance(item.resource, Validator) and item.resource.name not in signing_keys:
-            problem = reserved_name_error(declared.world, item.resource)
+            problem = reserved_name_error(item.resource)
             if problem is not None:
                 complaints.append(Complaint(item.source, str(item), problem))
     topology = declared.topology()

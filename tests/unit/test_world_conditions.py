@@ -59,6 +59,7 @@ async def test_unreachable_world_is_degraded_and_its_other_conditions_are_unknow
 
 async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling() -> None:
     harness = await running(4)
+    harness.lose_last_valid()
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
     harness.nodes.unreachable = NAMES[:2]
     await harness.settle()

@@ -339,12 +339,12 @@ def is_surplus(world: World, validator: Validator) -> bool:
     return not number.isdigit() or int(number) >= world.spec.validators.replicas
 
 
-def reserved_name_error(world: World, validator: Validator) -> InvalidField | None:
+def reserved_name_error(validator: Validator) -> InvalidField | None:
     """Return an error if a Validator's name is reserved for the World's gateways, observers or files, and else None.
 
     Apply this only to new Validators. An existing one keeps its name.
     """
-    followers = f"{world.name}-({'|'.join(FOLLOWERS)})(-[0-9]+)?"
+    followers = f"{validator.spec.world}-({'|'.join(FOLLOWERS)})(-[0-9]+)?"
     if not re.fullmatch(f"peers|settings|{followers}", validator.name):
         return None
     return InvalidField(

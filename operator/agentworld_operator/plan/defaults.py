@@ -78,7 +78,7 @@ def parse_defaults(value: str) -> WorldDefaults:
 
 
 def with_defaults(
-    topology: Topology, defaults: WorldDefaults, *, raw_world: Object, raw_validators: Mapping[str, Object]
+    topology: Topology, defaults: WorldDefaults, *, raw_world: Object, manifests: Mapping[tuple[str, str], Object]
 ) -> Topology:
     """Return a topology whose World and Validators have the defaults, and which records the ones that apply."""
     if defaults == NO_DEFAULTS:
@@ -89,7 +89,7 @@ def with_defaults(
     validators, by_resource = [], {f"World {world.name}": inherited}
     for validator in topology.validators:
         is_generated = validator.metadata.labels.get(IMPLIED_LABEL) == "true"
-        raw = shared_template if is_generated else _field(raw_validators[validator.name], "spec")
+        raw = shared_template if is_generated else _field(manifests["Validator", validator.name], "spec")
         spec, by_resource[f"Validator {validator.name}"] = _merge_template(validator.spec, defaults, raw, given)
         validators.append(dataclasses.replace(validator, spec=spec))
     return dataclasses.replace(topology, world=world, validators=tuple(validators), defaults=by_resource)

@@ -7,7 +7,7 @@ therefore part of the template hash, so that a change starts an ordinary rolling
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import PodTemplate
@@ -30,20 +30,25 @@ class _Input:
     def path(self) -> str:
         return f"{self.kind}/{self.name}/{self.key}"
 
-    def reference(self, topology: Topology) -> Reference:
-        return self.kind, topology.world.metadata.namespace, self.name
+    def reference(self, namespace: str) -> Reference:
+        return self.kind, namespace, self.name
 
 
 def input_references(topology: Topology) -> list[Reference]:
     """Return the ConfigMaps and Secrets that the pod templates of a World refer to."""
-    return list(dict.fromkeys(item.reference(topology) for item in _all_inputs(topology)))
+    return template_references(_all_templates(topology), namespace=topology.world.metadata.namespace)
+
+
+def template_references(templates: Iterable[PodTemplate], *, namespace: str) -> list[Reference]:
+    """Return the ConfigMaps and Secrets that these pod templates refer to."""
+    return list(dict.fromkeys(item.reference(namespace) for item in _inputs_of(templates)))
 
 
 def with_input_revisions(topology: Topology, referenced: Mapping[Reference, Object | None]) -> Topology:
     """Return a copy of the topology that has a digest of each referenced entry."""
     revisions = {}
-    for item in _all_inputs(topology):
-        live = referenced.get(item.reference(topology))
+    for item in _inputs_of(_all_templates(topology)):
+        live = referenced.get(item.reference(topology.world.metadata.namespace))
         if live and item.key in (live.get("data") or {}):
             # The uid is a salt. Without it, a user who can read pods could guess a password from the template hash.
             salt = uid_of(live) if item.kind == "Secret" else ""
@@ -58,11 +63,18 @@ def variable_revisions(topology: Topology, template: PodTemplate) -> list[str]:
 
 def missing_inputs(topology: Topology, referenced: Mapping[Reference, Object | None]) -> tuple[str, ...]:
     """Return a message for each missing object or entry without which a new pod cannot start."""
+    return missing_template_inputs(_all_templates(topology), referenced, namespace=topology.world.metadata.namespace)
+
+
+def missing_template_inputs(
+    templates: Iterable[PodTemplate], referenced: Mapping[Reference, Object | None], *, namespace: str
+) -> tuple[str, ...]:
+    """Return a message for each missing object or entry that one of these pod templates needs."""
     messages = []
-    for item in _all_inputs(topology):
+    for item in _inputs_of(templates):
         if item.optional:
             continue
-        live, subject = referenced.get(item.reference(topology)), f"{item.user} needs {item.kind} {item.name}"
+        live, subject = referenced.get(item.reference(namespace)), f"{item.user} needs {item.kind} {item.name}"
         if live is None:
             messages.append(f"{subject}, which does not exist; create it, or correct the pod template")
         elif item.key and item.key not in {**(live.get("data") or {}), **(live.get("binaryData") or {})}:
@@ -70,9 +82,13 @@ def missing_inputs(topology: Topology, referenced: Mapping[Reference, Object | N
     return tuple(dict.fromkeys(messages))
 
 
-def _all_inputs(topology: Topology) -> Iterator[_Input]:
+def _all_templates(topology: Topology) -> list[PodTemplate]:
     templates: list[PodTemplate] = [validator.spec for validator in topology.validators]
     templates += [follower_spec(topology.world, kind).template for kind in FOLLOWERS if topology.followers(kind)]
+    return templates
+
+
+def _inputs_of(templates: Iterable[PodTemplate]) -> Iterator[_Input]:
     for template in templates:
         yield from _variable_inputs(template)
         yield from _volume_inputs(template)

@@ -20,6 +20,8 @@ from agentworld_core.messages import Equivocation
 from agentworld_core.planning.rollout import RolloutTurns
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.plan.in_force import Key, RefusedEdit
+from agentworld_operator.plan.last_valid import LastValid
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.reconcile.cluster_issuer import ClusterIssuer
@@ -133,6 +135,8 @@ class Context:
     """The time and cause of the last failure to check the bucket for a former world. See ``former_worlds``."""
     limits: dict[str, LimitsStatus] = dataclasses.field(default_factory=dict)
     """The last result of ``reconcile_limits``, by the uid of the World."""
+    last_valid: dict[str, LastValid] = dataclasses.field(default_factory=dict)
+    """The manifests that were last in force, by the name of the World."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
@@ -168,6 +172,7 @@ class Context:
             unsettled_followers={},
             bucket_failures={},
             limits={},
+            last_valid={},
             refreshed=set(),
         )
 
@@ -187,9 +192,9 @@ class Context:
 class ApiSnapshot:
     """All objects of one World, as read at the start of a reconcile.
 
-    The ``raw_`` fields have the resources as stored, and ``world``, ``validators`` and ``keys`` have the ones that
-    could be parsed. ``invalid`` has the validation errors by ``Kind name``. ``children`` has the World's Validators,
-    its MembershipKeys and all objects with its label, by kind and name.
+    The ``raw_`` fields have the stored resources that are in force, with the last valid spec in place of a refused one.
+    ``world``, ``validators`` and ``keys`` have their parsed forms. ``children`` has the World's Validators, its
+    MembershipKeys and all objects with its label as they are stored, by kind and name.
     """
 
     raw_world: Object
@@ -198,7 +203,13 @@ class ApiSnapshot:
     world: World | None
     validators: tuple[Validator, ...]
     keys: tuple[MembershipKey, ...]
+    manifests: Mapping[Key, Object]
+    """The manifests in force, including those whose deletion is refused."""
+    refused: tuple[RefusedEdit, ...]
+    revision: tuple[object, ...]
+    """A value that changes with each edit. It is empty while an edit is refused."""
     invalid: Mapping[str, InvalidManifest]
+    """The validation errors by ``Kind name``, if the World has no last valid manifests to run from."""
     children: Mapping[str, Mapping[str, Object]]
     unlisted: Mapping[str, KubernetesError] = dataclasses.field(default_factory=dict)
     """The error for each optional kind that could not be listed. Such a kind has no entries in ``children``."""

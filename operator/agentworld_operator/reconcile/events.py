@@ -121,19 +121,29 @@ def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecor
 
 
 def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
-    """Yield a warning if Ready reports an invalid manifest, key or genesis with a new reason or message."""
+    """Yield a warning for a refused edit, or an invalid manifest, key or genesis, unless it is already reported."""
     old_ready, ready = condition_of(before, reasons.READY), condition_of(status, reasons.READY)
     reason, message = ready.get("reason"), ready.get("message")
     has_changed = (reason, message) != (old_ready.get("reason"), old_ready.get("message"))
     if has_changed and reason in (reasons.INVALID_SPEC, reasons.INVALID_KEY, reasons.INVALID_GENESIS):
         yield EventRecord(str(reason), str(message), type=WARNING)
+    elif (refusal := _refusal_of(status)) and refusal != _refusal_of(before) and reason != reasons.INVALID_SPEC:
+        yield EventRecord(reasons.INVALID_SPEC, refusal, type=WARNING)
+
+
+def _refusal_of(status: Mapping[str, Any]) -> str:
+    """Return the message about a refused edit. The Degraded condition of a World also changes with other faults."""
+    condition = condition_of(status, reasons.FIELDS_EFFECTIVE) or condition_of(status, reasons.DEGRADED)
+    return str(condition["message"]) if condition.get("reason") == reasons.INVALID_SPEC else ""
 
 
 def _leader_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     old, new = before.get("sequencer") or {}, status.get("sequencer") or {}
     if int(new.get("term") or 0) < int(old.get("term") or 0):
         return  # the Lease was edited by hand, which the condition Degraded reports
-    if new.get("holder") and (new.get("holder"), new.get("term")) != (old.get("holder"), old.get("term")):
+    # A status that could not be checked has no holder, but keeps the term.
+    old_holder = old.get("holder") or new.get("holder")
+    if new.get("holder") and (new.get("holder"), new.get("term")) != (old_holder, old.get("term")):
         yield EventRecord(reasons.LEADER_CHANGED, f"{new['holder']} is the leader (term {new.get('term')})")
 
 

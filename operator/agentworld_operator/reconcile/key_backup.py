@@ -34,7 +34,7 @@ def build_key_backup(scope: WorldScope, *, genesis_hash: str, agent_seeds: Mappi
     recipients = scope.world.spec.backup.recipients
     if not recipients:
         return SealedKeys()
-    resources = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
+    resources = [snapshot.raw_world, *(raw for (kind, _), raw in snapshot.manifests.items() if kind != "World")]
     manifests = [strip_to_manifest(resource) for resource in resources if label(resource, IMPLIED_LABEL) != "true"]
     planned: list[Validator | MembershipKey] = [*topology.validators, *topology.keys]
     manifests += [edited_manifest(item, stored_resource(scope, item)) for item in planned if edits_to_keep(scope, item)]

@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+import functools
+from collections.abc import Callable, Collection, Iterable, Mapping
 
+from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
-from agentworld_core.planning.topology import WORLD_LABEL, reserved_name_error
+from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World
+from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, OPTIONAL_KINDS, KubernetesApi
+from agentworld_operator.plan.edits import read_records
+from agentworld_operator.plan.in_force import InForce, Key, choose_manifests, key_of
+from agentworld_operator.plan.last_valid import revision_of
+from agentworld_operator.plan.manifest_checks import (
+    find_contradictions,
+    find_new_missing_inputs,
+    parse_resource,
+    validator_templates,
+)
+from agentworld_operator.plan.pod_inputs import template_references
 from agentworld_operator.plan.sinks import UNREADABLE, Reference
-from agentworld_operator.plan.tls import with_default_tls
-from agentworld_operator.reconcile.context import ApiSnapshot
-from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
+from agentworld_operator.reconcile.context import ApiSnapshot, Context
+from agentworld_operator.reconcile.last_valid import read_last_valid, remembered_record
+from agentworld_operator.resources.objects import Object, belongs_to, by_name, name_of, uid_of
 
 
-async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
-    """List a World's Validators, MembershipKeys and labeled objects, and return them with the parsed manifests."""
-    namespace, name = raw_world["metadata"]["namespace"], name_of(raw_world)
+async def read_world(context: Context, raw_world: Object) -> ApiSnapshot:
+    """List a World's Validators, MembershipKeys and labeled objects, and return them with the manifests in force."""
+    kube, namespace, name = context.kube, raw_world["metadata"]["namespace"], name_of(raw_world)
     unlisted: dict[str, KubernetesError] = {}
 
     async def find_children(kind: str) -> list[Object]:
@@ -35,26 +47,27 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
         kube.find("MembershipKey", namespace),
         *(find_children(kind) for kind in CHILD_KINDS),
     )
-    invalid: dict[str, InvalidManifest] = {}
-    world = _parse(with_default_tls(raw_world), invalid)
     own_validators, own_keys = resources_of(name, raw_validators), resources_of(name, raw_keys)
-    validators = [_parse(raw, invalid) for raw in own_validators]
-    keys = [_parse(raw, invalid) for raw in own_keys]
     labeled = {kind: by_name(listed) for kind, listed in zip(CHILD_KINDS, children, strict=True)}
-    # A Validator whose name collides with another object of the World is invalid. One that already has a key directory
-    # was created by an earlier release, and keeps running.
-    for item in validators:
-        if isinstance(world, World) and isinstance(item, Validator):
-            problem = reserved_name_error(world, item)
-            if problem is not None and key_dir_secret(item.name) not in labeled["Secret"]:
-                invalid[f"Validator {item.name}"] = InvalidManifest(f"Validator {item.name}", [problem])
+    live = {key_of(raw): raw for raw in (raw_world, *own_validators, *own_keys)}
+    resources, invalid = _parse_all(live, functools.partial(parse_resource, secret_names=labeled["Secret"]))
+    in_force = InForce(manifests=live, resources=resources)
+    known, revision = remembered_record(context, raw_world), revision_of(live.values())
+    is_checked = not invalid and known is not None and known.revision == revision
+    if not is_checked and (chosen := await _check_edits(context, raw_world, in_force, secrets=labeled["Secret"])):
+        in_force, invalid = chosen, {}
+    stored = [raw for key, raw in in_force.manifests.items() if key in live]
+    parsed = in_force.resources.values()
     return ApiSnapshot(
-        raw_world=raw_world,
-        raw_validators=by_name(own_validators),
-        raw_keys=by_name(own_keys),
-        world=world if isinstance(world, World) else None,
-        validators=tuple(item for item in validators if isinstance(item, Validator)),
-        keys=tuple(item for item in keys if isinstance(item, MembershipKey)),
+        raw_world=in_force.manifests["World", name],
+        raw_validators=by_name(raw for raw in stored if raw["kind"] == "Validator"),
+        raw_keys=by_name(raw for raw in stored if raw["kind"] == "MembershipKey"),
+        world=next((item for item in parsed if isinstance(item, World)), None),
+        validators=tuple(item for item in parsed if isinstance(item, Validator)),
+        keys=tuple(item for item in parsed if isinstance(item, MembershipKey)),
+        manifests=in_force.manifests,
+        refused=in_force.refused,
+        revision=() if in_force.refused else revision,
         invalid=invalid,
         unlisted=unlisted,
         children={
@@ -65,18 +78,42 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     )
 
 
+async def _check_edits(
+    context: Context, raw_world: Object, live: InForce, *, secrets: Mapping[str, Object]
+) -> InForce | None:
+    """Return the last valid manifests with the acceptable edits, or None if the World has no usable record."""
+    last_valid = read_last_valid(context, raw_world, secrets)
+    if not last_valid:
+        return None
+    namespace, parse = raw_world["metadata"]["namespace"], functools.partial(parse_resource, secret_names=secrets)
+    former = _parse_all(last_valid, parse)[0].values()
+    records = read_records(secret for secret in secrets.values() if belongs_to(secret, uid_of(raw_world)))
+    templates = validator_templates([*live.resources.values(), *former])
+    referenced = await read_referenced(context.kube, template_references(templates, namespace=namespace))
+
+    def find_problems(resources: Collection[Resource]) -> list[InvalidField]:
+        missing = find_new_missing_inputs(resources, referenced, namespace=namespace, last_valid=former)
+        return [*find_contradictions(resources, records=records), *missing]
+
+    return choose_manifests(live.manifests, last_valid, parse=parse, find_problems=find_problems)
+
+
 def resources_of(world: str, resources: Iterable[Object]) -> list[Object]:
     """Return the resources whose ``spec.world`` names this World."""
     return [raw for raw in resources if (raw.get("spec") or {}).get("world") == world]
 
 
-def _parse(raw: Object, invalid: dict[str, InvalidManifest]) -> Resource | None:
-    """Parse a resource. If it is invalid, add its error to ``invalid`` and return None."""
-    try:
-        return parse_manifest(raw)
-    except InvalidManifest as error:
-        invalid[f"{raw['kind']} {name_of(raw)}"] = error
-        return None
+def _parse_all(
+    manifests: Mapping[Key, Object], parse: Callable[[Object], Resource]
+) -> tuple[dict[Key, Resource], dict[str, InvalidManifest]]:
+    """Return the resources that are valid by themselves, and the errors of the others by ``Kind name``."""
+    resources, invalid = {}, {}
+    for key, raw in manifests.items():
+        try:
+            resources[key] = parse(raw)
+        except InvalidManifest as error:
+            invalid[" ".join(key)] = error
+    return resources, invalid
 
 
 async def read_referenced(kube: KubernetesApi, references: Iterable[Reference]) -> dict[Reference, Object | None]:

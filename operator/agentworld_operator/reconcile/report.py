@@ -40,6 +40,7 @@ from agentworld_operator.resources.status import merge_patch, milliseconds_of
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.keys import key_status
 from agentworld_operator.status.kstatus import grace_end_ms
+from agentworld_operator.status.refused_edits import never_valid_status
 from agentworld_operator.status.validators import validator_status
 from agentworld_operator.status.world import (
     failed_status,
@@ -97,7 +98,7 @@ async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
     facts = dataclasses.replace(facts, undeclared_modules=undeclared)
     new_status = world_status(facts, raw_world)
     own_events = [*world_events(raw_world, new_status)]
-    member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts)]
+    member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts), *_refused_updates(scope)]
 
     writes_world_last = _has_failed(raw_world)
     updates = (
@@ -164,6 +165,16 @@ def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpda
             status = validator_status(facts, node, stored)
             events = validator_events(stored, status, epoch=epoch, is_first_start=is_first_start)
             updates.append(_StatusUpdate(stored, status, [*events]))
+    return updates
+
+
+def _refused_updates(scope: WorldScope) -> list[_StatusUpdate]:
+    """Compute the new status and events of each Validator and MembershipKey that has never been valid."""
+    updates = []
+    for edit in scope.snapshot.refused:
+        if edit.live is not None and edit.last_valid is None:
+            status = never_valid_status(edit.live, edit, now_ms=scope.now_ms)
+            updates.append(_StatusUpdate(edit.live, status, [*key_events(edit.live, status)]))
     return updates
 
 
@@ -243,7 +254,7 @@ def degraded_reason_of(status: Mapping[str, Any]) -> str:
 
 
 async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
-    """Write the validation errors of a World's manifests into the statuses of the World and its resources.
+    """Write the validation errors of a World without last valid manifests into its status and those of its resources.
 
     Resources that are valid themselves are marked as outdated, because the nodes are not polled.
     """

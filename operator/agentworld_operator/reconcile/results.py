@@ -114,6 +114,7 @@ def assemble_facts(
         last_leader=scope.last_leader,
         known_problems=read_problems(scope.stored_status),
         limits=scope.context.last_limits(scope.snapshot.raw_world).for_spec(scope.world),
+        refused_edits=scope.snapshot.refused,
         # Adoption and genesis
         blocker=results.adoption.blocker,
         ignored_restore=results.adoption.ignored,

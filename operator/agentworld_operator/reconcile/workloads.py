@@ -16,10 +16,11 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.topology import NodePlan, remote_peer_entries
+from agentworld_core.planning.topology import FOLLOWERS, NodePlan, remote_peer_entries
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
+from agentworld_operator.plan.last_valid import record_name
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_base import lacks_pull_secret
 from agentworld_operator.plan.pod_state import claim_of, internal_port, peer_port, read_pod_state
@@ -54,6 +55,8 @@ from agentworld_operator.resources.objects import (
 )
 
 _PRUNED_KINDS = ("Service", "ServiceAccount", "Role", "RoleBinding", "Lease", "PodDisruptionBudget", "NetworkPolicy")
+
+_KINDS_UNUSED_BY_PODS = ("Validator ", "MembershipKey ", "Deployment ", "PodDisruptionBudget ", "Pod ")
 
 START_GRACE_MS = 60_000
 """How long an outdated pod that shows no error may take to start, before it is deleted and created again."""
@@ -324,7 +327,7 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     revision = {MOUNTS_REVISION: f"{key_revision}.{shared_revision}"}
     pod = applier.get_owned("Pod", node.name)
     if pod is None:
-        if node.name not in scope.backend.peer_ids or not claim or applier.foreign:
+        if node.name not in scope.backend.peer_ids or not claim or _is_held_by_foreign_object(scope):
             return False
         if not key_revision:
             # The key is lost. Start the node without one, so that it can report which keys the world trusts.
@@ -345,6 +348,15 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.
     await applier.annotate(pod, revision if force is None else {**revision, FORCE_REMOVE: force})
     return is_outdated
+
+
+def _is_held_by_foreign_object(scope: WorldScope) -> bool:
+    """Return whether a name conflict prevents new pods. A World that has run waits only for objects that pods use."""
+    if not scope.stored_status.get("directory"):
+        return bool(scope.applier.foreign)
+    unused = (*_KINDS_UNUSED_BY_PODS, f"Secret {record_name(scope.world.name)}")
+    unused += tuple(f"Service {objects.follower_name(scope.world.name, kind)}" for kind in FOLLOWERS)
+    return not all(description.startswith(unused) for description in scope.applier.foreign)
 
 
 def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bool:

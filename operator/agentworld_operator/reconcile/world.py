@@ -18,10 +18,11 @@ Each step returns its own immutable result, and the result of a skipped step is 
 on the World:
 
 - Deleted: the remaining Validators and MembershipKeys get the reason WorldMissing.
-- Invalid manifest: only owner references and statuses are written. The nodes keep running and are not polled.
-- Paused, blocked by adoption or restore, or with contradictory manifests: the nodes are polled and the status is
-  written, but steps 3 to 7 change nothing except the records of the user's edits.
-- In both cases, valid edits of the tokens and the certificate are still applied, unless the World is paused.
+- With an invalid or contradictory edit: all steps run, with the last valid manifests. See ``plan.in_force``.
+- Invalid, and without last valid manifests: only owner references, statuses and valid edits of the tokens and the
+  certificate are written. The nodes are not polled.
+- Paused, blocked by adoption or restore, or contradictory without last valid manifests: the nodes are polled and the
+  status is written, but steps 3 to 7 change only the records of the user's edits and, unless it is paused, the access.
 - No genesis yet: steps 5 and 7 are skipped, so no node starts.
 - With nodes of an unsupported release: steps 5 and 7 are skipped until the World is hibernated. See ``releases``.
 - A step raises: the reconcile ends there, and the queue retries it with backoff. If the failure lasts, the controller
@@ -63,6 +64,7 @@ from agentworld_operator.reconcile.former_worlds import recheck_bucket
 from agentworld_operator.reconcile.genesis import compare_artifacts, ensure_genesis
 from agentworld_operator.reconcile.given_metadata import sync_given_metadata
 from agentworld_operator.reconcile.implied import ensure_implied_resources, record_edits
+from agentworld_operator.reconcile.last_valid import store_last_valid
 from agentworld_operator.reconcile.ledger_access import build_ledger_access
 from agentworld_operator.reconcile.membership import (
     advance_membership,
@@ -100,13 +102,14 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     context.refreshed.clear()
     await delete_leftovers(context, namespace)
 
-    # 1. Read the World and all of its objects.
+    # 1. Read the World and all of its objects, and decide which manifests are in force.
     raw_world = await context.kube.get("World", namespace, name)
     if raw_world is None or is_deleting(raw_world):
         # The garbage collector deletes the World's objects by their owner references. We must not hold that up.
         await release_orphaned_resources(context, namespace, name)
         return Outcome(exists=False)
-    snapshot = await read_world(context.kube, raw_world)
+    snapshot = await read_world(context, raw_world)
+    raw_world = snapshot.raw_world
     context.forget_deleted(snapshot)
     snapshot = await report_terminations(context, snapshot)
     given = context.settings.world_defaults.metadata_for(raw_world)
@@ -145,7 +148,7 @@ def _plan_scope(context: Context, snapshot: ApiSnapshot, applier: Applier) -> Wo
     records = read_records(applier.owned("Secret").values())
     topology = plan_with_records(world, snapshot.validators, snapshot.keys, records=records)
     topology = with_defaults(
-        topology, context.settings.world_defaults, raw_world=snapshot.raw_world, raw_validators=snapshot.raw_validators
+        topology, context.settings.world_defaults, raw_world=snapshot.raw_world, manifests=snapshot.manifests
     )
     topology = with_former_governance(topology, find_governance_names(context, applier, world.name))
     topology = with_addresses(topology, applier.owned("Service"))
@@ -172,6 +175,7 @@ async def _reconcile_valid_world(
     key_errors = await ensure_first_keys(scope, acting=acting)
     sinks = plan_sinks(world, referenced, scope.restored_from)
     genesis_result = await ensure_genesis(scope, acting=acting)
+    await store_last_valid(scope)
 
     # 4. Poll the nodes once, and advance key rotations, revocations and membership changes. This comes before the
     # workloads, because a validator must leave the membership directory before its pod is deleted.

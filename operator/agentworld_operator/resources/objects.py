@@ -65,6 +65,8 @@ MOUNTS_REVISION = "agentworld.dev/mounts-revision"
 ACCESS_REVISION = "agentworld.dev/access-revision"
 # The component of the Secrets with the access file and the internal key.
 ACCESS_COMPONENT = "access"
+# The component of the Secret with the last valid manifests.
+MANIFESTS_COMPONENT = "manifests"
 # Annotation on a validator's pod with the validator's member ID.
 NODE_ID = "agentworld.dev/node-id"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
@@ -198,7 +200,7 @@ def is_irreplaceable(obj: Mapping[str, Any]) -> bool:
     world = label(obj, WORLD_LABEL)
     if obj["kind"] == "ConfigMap":
         return name_of(obj) in (genesis_config(world), membership_config(world))
-    if label(obj, COMPONENT_LABEL) == ACCESS_COMPONENT:
+    if label(obj, COMPONENT_LABEL) in (ACCESS_COMPONENT, MANIFESTS_COMPONENT):
         return False
     return obj["kind"] in ("Secret", "PersistentVolumeClaim") and name_of(obj) != sinks_secret(world)
 

@@ -25,6 +25,7 @@ from agentworld_operator.status.known_problems import find_unchecked, list_probl
 from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
 from agentworld_operator.status.placement import check_placement
 from agentworld_operator.status.progress import world_progress
+from agentworld_operator.status.refused_edits import build_refusal, with_refusals
 from agentworld_util.text import listing
 
 
@@ -45,6 +46,8 @@ def world_conditions(
     cluster_waits = _waits_for_cluster(facts, findings)
     deadlines = check_deadlines(facts, findings, waits, other_waits=cluster_waits)
     findings = [*_ineffective_findings(facts, findings), *findings, *deadlines.overdue, *check_placement(facts, stored)]
+    if facts.refused_edits:
+        findings.insert(0, build_refusal(reasons.DEGRADED, facts.refused_edits))
     pods = {**facts.cluster.validators, **facts.cluster.followers}
     open_pods = sorted(name for name, pod in pods.items() if pod.address and not pod.has_access_file)
     exposure = exposure_findings(facts.topology.world.spec, open_pods=open_pods)
@@ -58,7 +61,8 @@ def world_conditions(
     conditions = [
         with_advice(item, advice) if _takes_advice(item) else item for item in (*merge_findings(findings), *optional)
     ]
-    return conditions, list(deadlines.waits), record_problems(found, unchecked), progress_with_advice(progress, advice)
+    conditions, progress = with_refusals(conditions, progress_with_advice(progress, advice), facts.refused_edits)
+    return conditions, list(deadlines.waits), record_problems(found, unchecked), progress
 
 
 def _with_hibernation_advice(findings: Sequence[Condition], advice: str) -> list[Condition]:
@@ -82,7 +86,7 @@ def _takes_advice(condition: Condition) -> bool:
 
 
 def _ineffective_findings(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
-    """Yield FieldsEffective as False for ``spec.restore`` or a changed genesis file, without hiding other causes."""
+    """Yield FieldsEffective as False for a refused edit, ``spec.restore`` or a changed genesis, with all causes."""
     causes = [item for item in facts.restore_findings if item.type == reasons.FIELDS_EFFECTIVE]
     if facts.changed_artifacts:
         message = (
@@ -90,6 +94,8 @@ def _ineffective_findings(facts: WorldFacts, findings: Sequence[Condition]) -> I
             " WorldModule with its own ConfigMap to change the rules, and revert these files"
         )
         causes.insert(0, false(reasons.FIELDS_EFFECTIVE, reasons.CONFIG_MAP_CHANGED, message))
+    if facts.refused_edits:
+        causes.insert(0, build_refusal(reasons.FIELDS_EFFECTIVE, facts.refused_edits))
     if causes:
         causes += [item for item in findings if item.type == reasons.FIELDS_EFFECTIVE]
         yield false(reasons.FIELDS_EFFECTIVE, causes[0].reason, ". Also, ".join(item.message for item in causes))

@@ -20,6 +20,7 @@ from agentworld_operator.resources.status import fit_to_schema, without_empty
 from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import key_progress
+from agentworld_operator.status.refused_edits import select_edits, with_refusals
 from agentworld_operator.status.unstored import report_unstored, withhold_generation
 from agentworld_util.clock import timestamp
 from agentworld_util.text import listing
@@ -53,6 +54,7 @@ def key_status(
     conditions = [ready, rotating, revocations, report_unstored(facts, stored, degraded)]
     progress = key_progress(facts, conditions, wait=wait)
     next_rotation_at_ms = _schedule(facts).next_ms.get(key.name)
+    conditions, progress = with_refusals(conditions, progress, select_edits(facts.refused_edits, stored))
     result = fit_to_schema(
         MembershipKeyStatus,
         {

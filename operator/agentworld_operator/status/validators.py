@@ -21,6 +21,7 @@ from agentworld_operator.status.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.status.known_problems import recall_for_validator
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_operator.status.progress import validator_progress
+from agentworld_operator.status.refused_edits import select_edits, with_refusals
 from agentworld_operator.status.unstored import report_unstored, withhold_generation
 from agentworld_util.clock import timestamp
 
@@ -59,6 +60,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
         _key_ready_condition(facts, node),
         degraded,
     ]
+    conditions, progress = with_refusals(conditions, progress, select_edits(facts.refused_edits, stored))
     result = fit_to_schema(
         ValidatorStatus,
         {
@@ -254,9 +256,9 @@ def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the status fields that a node reports about itself, or their stored values if it does not answer."""
+    """Return the status fields that a node reports about itself, or else the stored ones, except the lag."""
     if status is None:
-        names = ("head", "lag", "directoryEpoch", "revokedSetHash", "engine")
+        names = ("head", "directoryEpoch", "revokedSetHash", "engine")
         return {name: before[name] for name in names if name in before}
     world_head = facts.head
     behind = max(world_head.height - status.head.height, 0) if world_head else 0

@@ -40,6 +40,8 @@ from agentworld_operator.status.known_problems import find_unchecked
 from agentworld_operator.status.kstatus import status_with_progress
 from agentworld_util.clock import timestamp
 
+_POLLED_FIELDS = {"validators": ("ready", "inSync", "votes"), "sequencer": ("holder",), "observers": ("ready",)}
+
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return the complete status of a World. ``stored`` is the World as read, with its previous status.
@@ -143,7 +145,7 @@ def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any
     """
     message = f"World {world} does not exist in this namespace. Create it, or delete this {member['kind']}"
     ready = false(reasons.READY, reasons.WORLD_MISSING, message)
-    preserved = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
+    preserved = {field: value for field, value in _without_counts(member).items() if field != "phase"}
     return {**preserved, **base_status(member, [ready, *kstatus_conditions(reconciling=ready)], now_ms=now_ms)}
 
 
@@ -157,7 +159,18 @@ def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms:
         replaced.setdefault(condition.type, condition)
     rows = base_status(stored, replaced.values(), now_ms=now_ms)["conditions"]
     rows += [row for kind, row in conditions_of(stored).items() if kind not in replaced]
-    return {**(stored.get("status") or {}), "conditions": rows}
+    return {**_without_counts(stored), "conditions": rows}
+
+
+def _without_counts(stored: Object) -> dict[str, Any]:
+    """Return a stored status without the fields that are true only while the operator polls the nodes."""
+    status = {field: value for field, value in (stored.get("status") or {}).items() if field != "lag"}
+    for section, fields in _POLLED_FIELDS.items():
+        if section in status:
+            status[section] = {field: value for field, value in status[section].items() if field not in fields}
+    if summary := (stored.get("status") or {}).get("validators", {}).get("summary"):
+        status["validators"]["summary"] = f"?/{summary.partition('/')[2]}"
+    return status
 
 
 def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
@@ -166,7 +179,7 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
     spec = facts.topology.world.spec
     if spec.paused:
         return "Paused"
-    if spec.hibernated:
+    if spec.hibernated and not facts.topology.problems:
         return "Hibernated"
     if by_type[reasons.READY].reason in (reasons.INVALID_SPEC, reasons.INVALID_GENESIS):
         return "Invalid"
@@ -177,7 +190,7 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
     if by_type[reasons.READY].status != TRUE and not facts.hibernation_advice:
         return "Starting"
     if by_type[reasons.DEGRADED].status == TRUE:
-        return "Degraded"
+        return "Invalid" if by_type[reasons.DEGRADED].reason == reasons.INVALID_SPEC else "Degraded"
     return "Progressing" if by_type[reasons.PROGRESSING].status == TRUE else "Ready"
 
 

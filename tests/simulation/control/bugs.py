@@ -14,7 +14,7 @@ from agentworld_control.conditions import true
 from agentworld_control.membership_result import MembershipResult
 from agentworld_control.restore.restore_point import RestorePoint
 from agentworld_operator.plan import edits
-from agentworld_operator.reconcile import access, implied, key_backup, membership, results, world
+from agentworld_operator.reconcile import access, implied, key_backup, membership, read, results, world
 from tests.simulation.command import Simulator
 from tests.simulation.control.edits import EDITS
 from tests.simulation.control.oracles import ORACLES
@@ -80,6 +80,7 @@ BUGS = [
     Bug("keeps a pruned manifest in force", ("PRUNED",), _take_manifests_for_patches),
     Bug("owns the fields that it restores", ("PRUNED",), lambda p: p.setattr(implied, "release_patch", lambda _: {})),
     Bug("acknowledges a refused patch", ("STORED",), lambda p: p.setattr(results, "find_unstored", lambda *_: {})),
+    Bug("stops all repairs for a bad edit", ("REPAIRS",), lambda p: p.setattr(read, "read_last_valid", lambda *_: {})),
     Bug("leaves the peer port open", ("CLOSED",), _leave_peers_open),
     Bug("forgets a problem with its nodes", ("KNOWN",), lambda p: p.setattr(results, "read_problems", lambda _: ())),
     Bug(

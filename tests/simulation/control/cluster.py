@@ -44,6 +44,7 @@ from tests.authority import Authority
 from tests.simulation.control.edits import BACKUP_KEYS, BAD_TAG
 from tests.simulation.control.lagging import LaggingCache
 from tests.simulation.control.ledger import Ledger, submit_to_ledgers
+from tests.simulation.control.mistakes import corrected
 from tests.simulation.control.plane import SimulatedPlane
 from tests.simulation.control.refusals import Refusal
 from tests.simulation.control.tools import CLIENT_SIDE, PATCH, SERVER_SIDE, applied
@@ -74,6 +75,9 @@ class SimulatedCluster(SimulatedPlane):
         self.refusals: list[Refusal] = []
         self.cache: LaggingCache | None = None
         self.stale_reconciles = 0
+        self.lost_pods: set[str] = set()
+        """The pods that were deleted since the oracles last ran."""
+        self.running_when_polled: set[str] = set()
         self.ledger = Ledger(lambda: self.chain, lambda: self.now_ms)
         self.own_objects: dict[tuple[str, str], Mapping[str, str]] = {}
         self._holders: tuple[Ed25519Signer, ...] = ()
@@ -147,14 +151,14 @@ class SimulatedCluster(SimulatedPlane):
         """Store a resource unless the API server would refuse it. The supervisor's checks equal the CRDs' rules."""
         live = self.resources(key[0]).get(key[1])
         try:
-            new = parse_manifest(manifest(*key, resource["spec"]))
+            new = parse_manifest(manifest(*key, corrected(key, resource["spec"])))
         except InvalidManifest:
             return False
         if live is None:
             self.kube.put(resource)
             return True
         removable = [*(live.get("status") or {}).get("unknownKeyIds", [])]
-        if check_change(parse_manifest(live), new, unknown_key_ids=removable):
+        if check_change(parse_manifest({**live, "spec": corrected(key, live["spec"])}), new, unknown_key_ids=removable):
             return False
         self.kube._store((key[0], "default", key[1]), copy.deepcopy(resource))
         return True
@@ -221,6 +225,7 @@ class SimulatedCluster(SimulatedPlane):
     def delete_pod(self, name: str) -> None:
         if name in self.resources("Pod"):
             self.kube.remove("Pod", name)
+            self.lost_pods.add(name)
 
     def set_away(self, names: Collection[str]) -> None:
         self.away = self.nodes.unschedulable = set(names)
@@ -301,6 +306,7 @@ class SimulatedCluster(SimulatedPlane):
     async def _reconcile(self) -> None:
         self._seen_version, context = self.kube.version, self.harness.context
         self.could_commit_when_polled = self.can_commit()
+        self.running_when_polled = self.nodes.nodes.keys() & self.resources("Pod").keys()
         try:
             is_complete = await self.harness.reconcile()
         except KubernetesError as error:

@@ -19,6 +19,7 @@ from agentworld_operator.resources.status import milliseconds_of
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.defaults import check_metadata
 from tests.simulation.control.lagging import LaggingCache
+from tests.simulation.control.mistake_oracles import check_mistakes, is_refusing
 from tests.simulation.control.oracles import Oracles, is_generated, missing_from, require
 from tests.simulation.control.patch_oracles import USER_FIELDS, PatchOracles
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, User
@@ -43,6 +44,7 @@ class ClusterOracles(Oracles):
         self._agents: dict[str, Any] = {}
 
     def check(self) -> None:
+        check_mistakes(self, self.plane)
         world = self.plane.resources("World").get(NAME)
         if world is None or not self.plane.has_seen(world):
             return
@@ -65,8 +67,10 @@ class ClusterOracles(Oracles):
         return self.plane.clusters, resource["metadata"]["uid"]
 
     def _check_backup(self, storage: Spec) -> None:
-        backup = self.plane.nodes.backups.get(prefix_of(self.user.spec) or "", Backup())
-        where = f"the backup in {prefix_of(self.user.spec)}"
+        prefix = prefix_of(self.user.spec) or ""
+        if is_refusing(self.plane):  # the status names the bucket that is in force
+            prefix = "/".join(storage.get("bucketLocation", "").split("/")[3:])
+        backup, where = self.plane.nodes.backups.get(prefix, Backup()), f"the backup in {prefix}"
         if storage.get("bucketComplete") or storage.get("bucketTime"):
             self.reached["backup complete"] += 1
             require(backup.complete_ms, "STATUS", f"the status vouches for {where}, which is empty: {storage}")

@@ -19,6 +19,8 @@ ORACLES = {
     "KEPT": "what a user has set survives the deletion of a generated resource, an adoption and a restore",
     "STORED": "a patch that a status acknowledges is stored outside its resource",
     "PRUNED": "a pruned manifest is no longer in force, and the next apply has no conflict with the operator",
+    "REPAIRS": "a lost pod returns unless the World is paused, and a hibernation or revocation passes a bad edit",
+    "COLUMNS": "no printed column shows a count that nobody has checked",
     "STATUS": "a status that claims the current generation is true of it, and so is an event",
     "KNOWN": "a known problem stays in the status until something shows that it has ended",
     "RESTORED": "a restore starts every member with its identity, whatever the number of replicas",

@@ -76,7 +76,8 @@ def adopt(user: User, _key: Key, match: re.Match[str]) -> None:
 @remedy(r"""refers to a MembershipKey that does not exist.*?["']([a-z-]+)["'].*?create it with purpose Governance""")
 def create_governance_key(user: User, _key: Key, match: re.Match[str]) -> None:
     key = ("MembershipKey", match[1])
-    user.commit({key: user.last_applied[key]})
+    if key in user.last_applied:  # otherwise the name is a typo
+        user.commit({key: user.last_applied[key]})
 
 
 @remedy(r"leaves the world without validators.*?set it to 1 or more")

@@ -332,11 +332,12 @@ def test_paused_world_reports_an_outdated_draft_after_a_restart() -> None:
     check(script)
 
 
-def test_invalid_world_does_not_vouch_for_a_new_bucket() -> None:
+def test_world_without_valid_manifests_does_not_vouch_for_a_new_bucket() -> None:
     async def script(user: User) -> None:
         await run_step(user, ("back-up", 0))
         user.plane.nodes.commit(5)
         await user.plane.settle()
+        user.plane.harness.lose_last_valid()
         user.plane.kube.merge(*KEY, {"spec": {"rotation": {"interval": "1s", "overlap": "100h"}}})
         user.edit(WORLD, {"storage": {"objectStore": {"prefix": "second"}}})
         check_oracles, user.plane.on_reconcile = user.plane.on_reconcile, lambda: None  # they parse the resources

@@ -35,7 +35,8 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
-from agentworld_core.manifests.resources import World, parse_manifest
+from agentworld_core.manifests.delivery_spec import RedeliverySpec
+from agentworld_core.manifests.fields import read_spec
 from agentworld_core.membership.directory import check_next_directory, directory_hash, quorum_weight
 from agentworld_core.membership.directory_chain import collect_omitted
 from agentworld_core.membership.revocation import check_revocation, select_recent, set_hash
@@ -344,11 +345,10 @@ class FakeNodes:
             raise refusal(error.code, error.message) from error
         told = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=command.prefer_capacity_evicted)
         record = latest_record(RedeliveryRecord(last_ms=seen.replay.last_ms), told, now_ms=now_ms)
-        world = parse_manifest(self.kube.read("World", self.world))
-        assert isinstance(world, World)
-        due_ms = next_run_ms(record, world.spec.replay, dead=seen.dead)
+        replay = read_spec(RedeliverySpec, self.kube.read("World", self.world)["spec"].get("replay", {}))
+        due_ms = next_run_ms(record, replay, dead=seen.dead)
         if not command.term or (due_ms is not None and due_ms <= now_ms):
-            count = min(seen.dead, world.spec.replay.max_per_run)
+            count = min(seen.dead, replay.max_per_run)
             term, replayed = max(seen.replay.term, command.term), seen.replay.replayed + count
             self.alerts[node.node_id] = dataclasses.replace(
                 seen,

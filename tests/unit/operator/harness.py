@@ -45,6 +45,11 @@ class Harness:
         self.nodes.now_ms = lambda: self.now_ms
         self.context = Context(kube=self.kube, nodes=self.nodes, settings=settings, now_ms=lambda: self.now_ms)
 
+    def lose_last_valid(self) -> None:
+        """Remove the record of the last valid manifests, which a World of an earlier release does not have."""
+        self.kube.remove("Secret", f"{self.name}.manifests")
+        self.restart()
+
     def copy(self) -> "Harness":
         """Return an independent copy of the cluster with a newly started operator."""
         twin = Harness(self.name)

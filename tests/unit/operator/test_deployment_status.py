@@ -232,9 +232,12 @@ async def test_an_outage_fails_after_five_minutes_even_if_the_operator_restarts(
     assert verdict_of(harness, WORLD) == verdict_of(harness, VALIDATOR) == "Failed"
 
 
-async def test_an_invalid_spec_fails_at_once_and_leaves_hibernated_members_unknown() -> None:
+async def test_an_invalid_spec_fails_at_once_and_leaves_unchecked_members_unknown() -> None:
     harness = await running(1, hibernated=True)
     harness.apply(*WORLD, sequencer={"leaseDuration": "1s"})
+    await harness.once()
+    assert [verdict_of(harness, item) for item in (WORLD, VALIDATOR, KEY)] == ["Failed", "Current", "Current"]
+    harness.lose_last_valid()
     await harness.once()
     assert [verdict_of(harness, item) for item in (WORLD, VALIDATOR, KEY)] == ["Failed", "InProgress", "InProgress"]
 

@@ -83,8 +83,9 @@ async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause(tex
     assert harness.message(*KEY, "Degraded") == text_snapshot
 
 
-async def test_the_members_of_an_invalid_world_do_not_stay_healthy() -> None:
+async def test_the_members_of_a_world_without_valid_manifests_do_not_stay_healthy() -> None:
     harness = await running(1)
+    harness.lose_last_valid()
     harness.apply("World", "aurora", sequencer={"leaseDuration": "1s"})
     harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
     await harness.settle()
@@ -152,8 +153,9 @@ async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
     assert state in harness.message(*VALIDATOR, "Degraded")
 
 
-async def test_a_resource_with_an_invalid_spec_does_not_stay_healthy() -> None:
+async def test_a_resource_without_a_valid_spec_does_not_stay_healthy() -> None:
     harness = await running(1)
+    harness.lose_last_valid()
     revoked = [{"keyId": harness.status(*KEY)["activeKeyId"]}]
     harness.apply(*KEY, generation=0, revoked=revoked)
     harness.apply(*VALIDATOR, weight=0)
@@ -168,11 +170,12 @@ async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str)
     harness = await running(1)
     assert harness.status(*VALIDATOR)["phase"] == "Voting"
     if cause == "invalid":
+        harness.lose_last_valid()
         harness.apply("World", "aurora", sequencer={"leaseDuration": "1s"})
     else:
         del harness.kube.objects["World", "default", "aurora"]  # as with --cascade=orphan
     await harness.once()
-    assert "phase" not in harness.status(*VALIDATOR)
+    assert not {"phase", "lag"} & harness.status(*VALIDATOR).keys()
 
 
 async def test_unreachable_validator_has_an_unknown_degraded_condition() -> None:

@@ -80,7 +80,7 @@ async def test_no_key_is_revoked_for_an_edit_that_was_taken_back() -> None:
         revoked = [{"keyId": harness.nodes.nodes["aurora-1"].active, "reason": "mistake"}]
         show(operator, harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"revoked": revoked, "generation": 2}}))
         harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"revoked": None, "generation": 1}})
-    assert changes(harness, "create Secret", "apply") == []
+    assert changes(harness, "create Secret", "apply") == ["apply Secret aurora.manifests"]
     assert not harness.nodes.submitted
     assert not any(node.revoked for node in harness.nodes.nodes.values())
 

@@ -322,8 +322,9 @@ async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(chang
     pods = {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
     harness.apply("World", "aurora", **change)
     await harness.settle()
-    assert harness.condition("World", "aurora", "Ready") == ("False", "InvalidSpec")
-    assert field in harness.message("World", "aurora", "Ready")
+    assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "InvalidSpec")
+    assert field in harness.message("World", "aurora", "Degraded")
     assert harness.world["phase"] == "Invalid"
     assert field in harness.kube.read("World", "aurora")["metadata"]["annotations"][PROBLEM]
     assert len(harness.events("InvalidSpec")) == 1
@@ -335,8 +336,8 @@ async def test_validator_with_an_invalid_spec_stays_a_member() -> None:
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
     await harness.settle()
-    assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "InvalidSpec")
-    assert "aurora-1" in harness.message("World", "aurora", "Ready")
+    assert harness.condition("Validator", "aurora-1", "Stalled") == ("True", "InvalidSpec")
+    assert "aurora-1" in harness.message("World", "aurora", "Degraded")
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
@@ -371,7 +372,7 @@ async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator
     harness = await running(1, gateway={"replicas": 0})
     name = f"aurora-{kind}"
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("agentworld_operator.reconcile.read.reserved_name_error", lambda *_: None)
+        earlier_release.setattr("agentworld_operator.plan.manifest_checks.reserved_name_error", lambda *_: None)
         harness.apply("Validator", name, world="aurora")
         await harness.settle()
     before = harness.kube.read("ConfigMap", "aurora-config")["data"][f"{name}.json"]

@@ -1,0 +1,225 @@
+"""A bad edit is refused, and the World keeps running from its last valid manifests."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from agentworld_control.proposals.status import Blocked
+from agentworld_operator.plan.access import read_policy
+from agentworld_operator.plan.last_valid import MANIFESTS_ENTRY
+from agentworld_operator.plan.urgent_edits import find_urgent_edits
+from agentworld_operator.reconcile.governed import parse_running_world
+from agentworld_operator.reconcile.last_valid import read_world_in_force
+from agentworld_operator.reconcile.report import report_failure
+from tests.unit.operator.harness import Harness, running
+
+WORLD, RECORD = ("World", "aurora"), "aurora.manifests"
+TYPO = {"backup": {"recipients": ["age1pl6z54s6m67jfs8ht3nkl6r40ca2qc3l8g8hftmvp5aesr48kpks455zxq"]}}
+_VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "nowhere", "key": "entry"}}}
+MISSING_INPUT = {"validators": {"template": {"env": [_VARIABLE]}}}
+
+
+async def wait(harness: Harness, reconciles: int) -> None:
+    for _ in range(reconciles):
+        await harness.once()
+
+
+async def assert_pod_returns(harness: Harness) -> None:
+    harness.kube.remove("Pod", "aurora-0")
+    await harness.once()
+    assert harness.world["validators"]["summary"] == "0/1"
+    await wait(harness, 4)
+    assert "nowhere" not in json.dumps(harness.kube.read("Pod", "aurora-0"))
+    assert harness.world["validators"]["summary"] == "1/1"
+
+
+@pytest.mark.parametrize(
+    ("key", "spec", "named"),
+    [
+        (WORLD, TYPO, "spec.backup.recipients"),
+        (WORLD, {"governance": {"keys": ["secuirty"]}}, "secuirty"),
+        (WORLD, {"validators": {"replicas": 0}}, "in force for spec.validators.replicas (1)"),
+        (WORLD, MISSING_INPUT, "Secret nowhere"),
+        (("Validator", "aurora-0"), {"weight": 0}, "spec.weight"),
+        (("Validator", "twin"), {"world": "aurora", "validatorId": "aurora-0"}, "runs without it"),
+        (("MembershipKey", "aurora-0"), {"generation": 0}, "spec.generation"),
+    ],
+)
+async def test_lost_pod_returns_beside_a_bad_edit_and_after_a_restart(
+    key: tuple[str, str], spec: dict[str, Any], named: str
+) -> None:
+    harness = await running(1)
+    harness.apply(*key, **spec)
+    await harness.once()
+    harness.restart()
+    await assert_pod_returns(harness)
+    assert named in harness.message(*WORLD, "Degraded")
+    assert harness.message(*WORLD, "Degraded").count(" is refused") == 1
+    await wait(harness, 3)
+    assert harness.condition(*key, "Stalled")[0] == harness.condition(*WORLD, "Stalled")[0] == "True"
+
+
+async def test_correction_applies_the_edits_that_were_held() -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, observers={"replicas": 1}, **TYPO)
+    await harness.settle()
+    assert "aurora-observer" not in harness.kube.names("Deployment")
+    assert "spec.observers.replicas" in harness.message(*WORLD, "FieldsEffective")
+    harness.apply(*WORLD, backup=None)
+    await harness.settle()
+    assert "aurora-observer" in harness.kube.names("Deployment")
+    assert (harness.world["phase"], len(harness.events("InvalidSpec"))) == ("Ready", 1)
+
+
+async def test_template_is_applied_once_its_secret_exists() -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, **MISSING_INPUT)
+    await harness.settle()
+    assert harness.condition(*WORLD, "Degraded") == ("True", "ReferenceUnusable")
+    metadata = {"name": "nowhere", "namespace": "default"}
+    harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"entry": "x"}})
+    assert await harness.needs_reconcile()
+    await harness.settle()
+    assert "nowhere" in json.dumps(harness.kube.read("Pod", "aurora-0"))
+
+
+@pytest.mark.parametrize("mistake", [TYPO, {"validators": {"replicas": 0}}])
+async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake: dict[str, Any]) -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, hibernated=True, **mistake)
+    await harness.settle()
+    assert (harness.world["phase"], harness.kube.names("Pod")) == ("Hibernated", [])
+    harness.apply(*WORLD, hibernated=None)
+    await harness.settle()
+    assert (harness.world["phase"], harness.world["validators"]["summary"]) == ("Invalid", "1/1")
+
+
+async def test_key_is_revoked_although_its_manifest_and_the_world_are_invalid() -> None:
+    harness, key = await running(4), ("MembershipKey", "aurora-1")
+    key_id = harness.status(*key)["activeKeyId"]
+    harness.apply(*WORLD, **TYPO)
+    harness.apply(*key, rotation={"interval": "1h", "overlap": "1h"}, revoked=[{"keyId": key_id}])
+    await harness.settle()
+    assert all(key_id in node.revoked for node in harness.nodes.nodes.values())
+
+
+async def test_token_is_revoked_although_another_token_is_invalid() -> None:
+    tokens = [{"name": name, "role": "Submit"} for name in ("leaked", "team")]
+    harness = await running(1, gateway={"access": {"tokens": tokens}})
+    harness.apply(*WORLD, gateway={"access": {"tokens": [{"name": "team", "role": "Sumbit"}]}})
+    await harness.settle()
+    policy = read_policy("aurora", {name: harness.kube.read("Secret", name) for name in harness.kube.names("Secret")})
+    assert policy is not None
+    assert policy.clients is not None
+    assert [token.name for token in policy.clients.tokens] == ["team"]
+    assert harness.condition(*WORLD, "AccessApplied") == ("False", "InvalidSpec")
+
+
+def test_refused_manifest_does_not_open_a_world() -> None:
+    refused = {"gateway": {"access": {"anonymous": "Submit"}}, "network": {"peers": "Anyone"}}
+    assert all(edit({}) == {} for edit in find_urgent_edits("World", {}, refused=refused))
+
+
+async def test_keys_rotate_on_schedule_beside_a_bad_edit() -> None:
+    harness = await running(1)
+    harness.apply("MembershipKey", "aurora-0", rotation={"interval": "48h"})
+    await harness.settle()
+    harness.apply(*WORLD, **TYPO)
+    harness.now_ms += 49 * 3_600_000
+    await harness.settle()
+    assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
+
+
+async def test_modules_and_agent_keys_use_the_world_in_force() -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, **TYPO)
+    await harness.once()
+    world = parse_running_world(await read_world_in_force(harness.context, "default", "aurora"), "aurora")
+    assert not isinstance(world, Blocked)
+    assert harness.outcome.ledger is not None
+
+
+async def test_deleted_governance_key_stays_in_force_while_the_world_lists_it() -> None:
+    harness = await running(1)
+    harness.apply("MembershipKey", "second", world="aurora", purpose="Governance")
+    harness.apply(*WORLD, governance={"keys": ["second"]})
+    await harness.settle()
+    harness.kube.remove("MembershipKey", "second")
+    await assert_pod_returns(harness)
+    assert "MembershipKey second was deleted" in harness.message(*WORLD, "Degraded")
+    assert "second-g1" in harness.kube.names("Secret")
+
+
+@pytest.mark.parametrize("fault", ["deleted", "damaged", "forbidden"])
+async def test_fault_of_the_record_stops_no_repair(fault: str) -> None:
+    harness = await running(1)
+    harness.lose_last_valid()
+    harness.kube.forbidden = [f"apply Secret {RECORD}"] if fault == "forbidden" else []
+    await harness.once()
+    assert (RECORD in harness.kube.names("Secret")) == (fault != "forbidden")
+    harness.apply(*WORLD, **TYPO)
+    if fault == "deleted":
+        harness.kube.remove("Secret", RECORD)
+    if fault == "damaged":
+        harness.kube.merge("Secret", RECORD, {"data": {MANIFESTS_ENTRY: "eA=="}})
+    await assert_pod_returns(harness)
+    if fault != "forbidden":
+        harness.restart()
+        await assert_pod_returns(harness)
+
+
+async def test_outdated_record_does_not_remove_a_validator() -> None:
+    harness = await running(4)
+    harness.kube.forbidden = [f"apply Secret {RECORD}"]
+    harness.apply("Validator", "extra", world="aurora")
+    await wait(harness, 12)
+    harness.apply("Validator", "extra", weight=0)
+    harness.restart()
+    await wait(harness, 12)
+    assert "extra" in harness.members
+
+
+async def test_name_conflict_of_a_new_service_stops_no_repair() -> None:
+    harness = await running(1)
+    metadata = {"name": "aurora-observer", "namespace": "default"}
+    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": []}})
+    harness.apply(*WORLD, observers={"replicas": 1})
+    await assert_pod_returns(harness)
+    assert harness.condition(*WORLD, "Degraded") == ("True", "ForeignObject")
+
+
+async def test_deleting_an_invalid_world_keeps_its_keys_and_not_its_record() -> None:
+    harness = await running(1)
+    harness.apply(*WORLD, **TYPO)
+    await harness.once()
+    harness.kube.remove(*WORLD)
+    await harness.settle()
+    assert {RECORD, "aurora-0-g1"} & {*harness.kube.names("Secret")} == {"aurora-0-g1"}
+
+
+@pytest.mark.parametrize("cause", ["invalid", "failed"])
+async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause: str) -> None:
+    harness = await running(1)
+    leader_events = harness.events("LeaderChanged")
+    if cause == "invalid":
+        harness.lose_last_valid()
+        harness.apply(*WORLD, **TYPO)
+        await harness.once()
+    else:
+        await report_failure(harness.context, "default", "aurora", "a bug")
+    assert harness.world["validators"]["summary"] == "?/1"
+    assert not {"ready", "inSync", "holder"} & {*harness.world["validators"], *harness.world["sequencer"]}
+    harness.apply(*WORLD, backup=None)
+    await harness.settle()
+    assert (harness.world["validators"]["summary"], harness.events("LeaderChanged")) == ("1/1", leader_events)
+
+
+async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated() -> None:
+    harness = await running(1)
+    harness.lose_last_valid()
+    harness.apply(*WORLD, validators={"replicas": 0}, hibernated=True)
+    await harness.settle()
+    assert harness.world["phase"] == "Invalid"
