@@ -25,13 +25,16 @@ from agentworld_operator.kube import KINDS
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.resources.objects import MANAGER
 from localcluster.kubernetes_tools import Toolset
-from tests.chart.api_server import DEFINITIONS, ApiServer, running
+from tests.chart.api_server import DEFINITIONS, Answer, ApiServer, running
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
 from tests.chart.toolsets import require, toolset_parameters
 from tests.integration.kube.conftest import Kubernetes
 from tests.integration.node.protected_node import ProtectedNode
 from tests.integration.test_player_tokens import present, register
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.operator.fake_kube import FakeKube
+from tests.unit.operator.managed_fields import FieldConflict, after_apply, fields_of, owners_of
 from tests.unit.operator.test_helper_pods import HELPERS, TEMPLATE, helper
 from tests.waiting import wait_until
 
@@ -54,7 +57,8 @@ class Operator:
 
         def is_met() -> bool:
             assert self.process.poll() is None, "the operator exited"
-            assert "forbidden" not in self.log.read_text(), "the API server denied a request of the operator"
+            log = self.log.read_text().replace("forbidden: exceeded quota", "")  # a test sets one
+            assert "forbidden" not in log, "the API server denied a request of the operator"
             return condition()
 
         try:
@@ -77,6 +81,14 @@ class Namespace:
 
     def objects(self, kind: str) -> dict[str, Manifest]:
         return {item["metadata"]["name"]: item for item in self.request("GET", kind)["items"]}
+
+    def apply(self, kind: str, name: str, spec: Manifest, *, manager: str = "kubectl", force: bool = False) -> Answer:
+        path = f"{KINDS[kind].path(self.name, name)}?fieldManager={manager}&force={json.dumps(force)}"
+        body = {**manifest(kind, name, spec), "metadata": {"name": name}}
+        return self.api.call("PATCH", path, body, content="application/apply-patch+yaml")
+
+    def patch(self, kind: str, name: str, spec: Manifest) -> Manifest:
+        return self.request("PATCH", kind, f"{name}?fieldManager=kubectl-patch", {"spec": spec}, content=MERGE_PATCH)
 
     def world(self) -> Manifest:
         return self.request("GET", "World", "aurora")
@@ -316,6 +328,92 @@ def test_edits_of_other_controllers_cause_no_work(aurora: Namespace, operator: O
     aurora.request("PATCH", "Ingress", "aurora-gateway", {"spec": {"rules": rules}}, content=MERGE_PATCH)
     edit_and_wait(None)
     assert (gateway("Deployment")["template"], gateway("Ingress")["rules"]) == (template, rules)
+
+
+def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(aurora: Namespace, operator: Operator) -> None:
+    def wait_until_seen(kind: str, *, former_uid: str = "") -> Manifest:
+        def is_seen() -> bool:
+            live = aurora.objects(kind).get("aurora-3")
+            if live is None or live["metadata"]["uid"] == former_uid:
+                return False
+            return bool(live["status"]["observedGeneration"] == live["metadata"]["generation"])
+
+        operator.wait_until(is_seen, f"the status of {kind} aurora-3")
+        return aurora.objects(kind)["aurora-3"]
+
+    def apply_and_prune(kind: str, *, patched: Manifest, applied: Manifest) -> Manifest:
+        aurora.patch(kind, "aurora-3", patched)
+        assert aurora.apply(kind, "aurora-3", {"world": "aurora", **applied}).code == 200
+        uid = wait_until_seen(kind)["metadata"]["uid"]
+        aurora.request("DELETE", kind, "aurora-3")
+        return wait_until_seen(kind, former_uid=uid)["spec"]
+
+    spec = apply_and_prune("Validator", patched={"weight": 2}, applied={"suspend": True})
+    assert (spec["weight"], spec["suspend"]) == (2, False)
+    spec = apply_and_prune(
+        "MembershipKey", patched={"rotation": {"overlap": "1h"}}, applied={"rotation": {"interval": "48h"}}
+    )
+    assert spec["rotation"] == {"overlap": "1h", "suspend": False}
+
+    for kind, fields in (("Validator", {"weight": 3}), ("MembershipKey", {"rotation": {"overlap": "2h"}})):
+        answer = aurora.apply(kind, "aurora-3", {"world": "aurora", **fields})
+        assert answer.code == 200, answer.message
+
+
+def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(aurora: Namespace, operator: Operator) -> None:
+    def status() -> Manifest:
+        return aurora.objects("MembershipKey")["aurora-0"]["status"]
+
+    operator.wait_until(lambda: status()["observedGeneration"] == 1, "the first status")
+    quotas, full = f"/api/v1/namespaces/{aurora.name}/resourcequotas", {"secrets": "1"}
+    assert aurora.api.call("POST", quotas, {"metadata": {"name": "full"}, "spec": {"hard": full}}).code == 201
+    usage = {"status": {"hard": full, "used": full}}  # no controller counts the objects
+    assert aurora.api.call("PATCH", f"{quotas}/full/status", usage, content=MERGE_PATCH).code == 200
+    probe = KINDS["Secret"].path(aurora.name) + "?dryRun=All"
+    wait_until(lambda: aurora.api.call("POST", probe, {"metadata": {"name": "probe"}}).code == 403, "the quota")
+
+    aurora.patch("MembershipKey", "aurora-0", {"rotation": {"interval": "48h"}})
+    operator.wait_until(lambda: "exceeded quota" in str(status()), "the report of the quota")
+    assert status()["observedGeneration"] == 1
+
+    assert aurora.api.call("DELETE", f"{quotas}/full").code == 200
+    operator.wait_until(lambda: status()["observedGeneration"] == 2, "the acknowledgement")
+    assert "aurora.membershipkey.aurora-0" in aurora.objects("Secret")
+
+
+def test_the_fake_api_server_tracks_field_managers_like_the_real_one(shared: Namespace) -> None:
+    kind, name, fake = "MembershipKey", "other", FakeKube()
+    fixed = {"world": "other", "validator": "other"}
+    leaked = [{"keyId": digit * 32, "reason": "leaked"} for digit in "ab"]
+    window = {"start": "01:00", "end": "02:00"}
+    fake.put(manifest(kind, name, {}))
+    for manager, force, fields in (
+        (MANAGER, True, {"generation": 2}),
+        ("kubectl-patch", True, {"rotation": {"interval": "720h", "window": window}, "revoked": leaked[:1]}),
+        ("kubectl", False, {"generation": 3}),
+        ("kubectl", False, {"rotation": {"interval": "480h"}}),
+        ("kubectl", False, {"rotation": {"interval": "720h"}, "revoked": leaked[1:]}),
+        ("kubectl", True, {"generation": 3, "rotation": {"window": {**window, "end": "03:00"}}, "revoked": leaked[1:]}),
+        ("kubectl-patch", True, {"rotation": {"window": None}}),
+        ("flux", True, {"rotation": {"interval": "240h"}}),
+        ("flux", True, {}),
+    ):
+        if manager == "kubectl-patch":
+            shared.patch(kind, name, fields)
+            fake.merge(kind, name, {"spec": fields}, manager=manager)
+        elif (answer := shared.apply(kind, name, fixed | fields, manager=manager, force=force)).code == 409:
+            with pytest.raises(FieldConflict):
+                after_apply(fake.read(kind, name), fixed | fields, manager, force=force)
+        else:
+            assert answer.code in (200, 201), answer.message
+            applied = after_apply(fake.read(kind, name), fixed | fields, manager, force=force)
+            fake.objects[kind, "default", name] = applied
+        real, faked = shared.request("GET", kind, name), fake.read(kind, name)
+        assert owners_of(faked) == owners_of(real), (manager, fields)
+        defaults = fields_of({"purpose": "Validator", "rotation": {"overlap": "24h", "suspend": False}})
+        values = {path: value for path, value in fields_of(real["spec"]).items() if value != []}
+        assert defaults | fields_of(faked["spec"]) == values, (manager, fields)
+    shared.request("DELETE", kind, name)
 
 
 def test_helper_pods_are_admitted_like_the_nodes(shared: Namespace) -> None:

@@ -1,7 +1,7 @@
 """The API server's record of which manager owns which field of a ``spec``, for the fake API server.
 
 A field is the path to a value that is not a map. Lists are single values, except ``revoked``, which has a field for
-each entry. tests/integration/kube/test_applied_manifests.py compares this with a real API server.
+each entry. tests/integration/kube/test_reconcile.py compares this with a real API server.
 """
 
 from __future__ import annotations
