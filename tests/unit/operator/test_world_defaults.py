@@ -293,3 +293,16 @@ async def test_a_storage_class_applies_only_to_new_volumes_and_replaces_no_pod()
 def test_operator_refuses_invalid_defaults(value: str) -> None:
     with pytest.raises(InvalidField, match=r"WORLD_DEFAULTS.*worldDefaults"):
         settings_from({"WORLD_DEFAULTS": value})
+
+
+async def test_defaults_follow_the_manifests_in_force_while_an_edit_is_refused() -> None:
+    harness = await start(METADATA, validators={"template": {"tolerations": []}})
+    harness.apply("Validator", "store", world="aurora", roles=["storage"], nodeSelector={})
+    await harness.settle()
+    harness.apply("World", "aurora", backup={"recipients": ["age1typo"]}, validators={"template": None})
+    install(harness, **PLACEMENT, labels={"team": "lab"})
+    await harness.settle(limit=120)
+    assert "aurora.manifests" in harness.kube.names("Secret")
+    assert_everywhere(harness, "lab", None)
+    assert PLACEMENT.keys() & pod_spec(harness, "aurora-0").keys() == {"nodeSelector"}
+    assert PLACEMENT.keys() & pod_spec(harness, "store").keys() == {"tolerations"}
