@@ -14,8 +14,7 @@ from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control import health_checks
-from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, true, unknown
-from agentworld_control.known_problems import is_recalled
+from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, is_last_known, true, unknown
 from agentworld_control.modules.observed import MODULE_CONDITIONS, check_modules
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER
@@ -135,7 +134,7 @@ def _degraded_rank(finding: Condition) -> int:
 
     An invalid spec comes first, because it may be the cause of all other faults. A last known state comes last.
     """
-    if is_recalled(finding):
+    if is_last_known(finding.message):
         return len(_DEGRADED_ORDER) + 1
     if finding.reason == reasons.INVALID_SPEC:
         return -1

@@ -16,7 +16,7 @@ from typing import Any
 
 from agentworld_client.nodes.status import BACKUP_DAMAGED, ISSUER_PENDING, NO_KEYS, StorageSummary
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition
+from agentworld_control.conditions import FALSE, TRUE, Condition, as_last_known
 from agentworld_control.health_checks import find_storage_fault
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER, STORAGE_FULL
@@ -26,8 +26,6 @@ from agentworld_core.manifests.statuses import MAX_KNOWN_PROBLEMS, MAX_PROBLEM_L
 from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.planning.topology import is_same_backup, settings_revision
 from agentworld_util.text import listing
-
-_LAST_KNOWN = ". This is the last known state"
 
 _CONDITIONS = {
     reasons.NODES_DIVERGED: (reasons.REVOCATIONS_CONVERGED, FALSE),
@@ -238,13 +236,8 @@ def recall(observed: ObservedWorld, problem: Problem) -> Condition:
     else:
         cause = f"until {problem.node or 'a node'} has checked it again"
     kind, status = _CONDITIONS.get(problem.reason, (reasons.DEGRADED, TRUE))
-    message = f"{problem.message}{_LAST_KNOWN}, {cause}"
+    message = as_last_known(problem.message, cause)
     return Condition(type=kind, status=status, reason=problem.reason, message=message)
-
-
-def is_recalled(finding: Condition) -> bool:
-    """Return whether a finding repeats an unchecked problem."""
-    return _LAST_KNOWN in finding.message
 
 
 def recall_missing(observed: ObservedWorld, unchecked: Sequence[Problem], found: Sequence[Problem]) -> list[Condition]:

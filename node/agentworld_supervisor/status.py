@@ -304,6 +304,7 @@ class WorldState:
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
         block_loss_messages = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
+        block_loss_messages = [message for message in block_loss_messages if not reasons.is_last_known(message)]
         # A node that is still starting may have the blocks, and so may the bucket.
         if block_loss_messages and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
             return block_loss_messages[0]

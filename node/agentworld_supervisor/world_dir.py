@@ -56,7 +56,6 @@ from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
 from agentworld_control.backend import SignedDocuments, key_reuse_error
-from agentworld_control.known_problems import parse_problems, record_problems
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode, encode
@@ -622,7 +621,7 @@ class WorldDir:
         """Return the rows that ``save_known_problems`` has stored."""
 
         def parse(data: bytes) -> list[dict[str, str]]:
-            return record_problems(parse_problems(json.loads(data)), ())
+            return [{name: str(value) for name, value in row.items()} for row in json.loads(data)]
 
         return self.read(self.folder / "problems.json", parse) or []
 

@@ -26,7 +26,7 @@ from tests.e2e.kube import REPOSITORY, SYSTEM, Body, Cluster, Namespace, Running
 from tests.e2e.prometheus import Prometheus, running_prometheus
 from tests.e2e.test_restore import PORT, bucket_spec
 from tests.e2e.test_world import act
-from tests.integration.buckets import SECRET, serving
+from tests.integration.buckets import RECIPIENT, SECRET, serving
 
 RECORDINGS = REPOSITORY / "tests/chart/outages"
 STEP_SECONDS = 15
@@ -123,7 +123,7 @@ def record_power_loss(namespace: Namespace, prometheus: Prometheus, folder: Path
                 validator=NODE1,
                 gateway=NODE1,
                 storage={"objectStore": bucket_spec(host)},
-                backup={"recoveryPoint": "2s"},
+                backup={"recoveryPoint": "2s", "recipients": [RECIPIENT]},
             ),
             placed("hibernated", validator=NODE2, gateway=NODE2),
             placed("deleted", validator=NODE2, gateway=NODE2),

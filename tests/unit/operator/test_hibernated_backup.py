@@ -60,6 +60,23 @@ async def test_blocks_of_another_instance_do_not_count(
     assert problem in harness.message("World", "aurora", "Degraded")
 
 
+@pytest.mark.slow
+async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise NotAvailable("access denied")
+
+    buckets = Buckets(monkeypatch)
+    with monkeypatch.context() as patch:
+        patch.setattr(ObjectStore, "sizes", refuse)
+        harness = await stopped(buckets, saved=9, problem="access denied")
+        assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
+        assert harness.world["storage"]["bucketProblem"] == "access denied"
+        assert harness.condition("World", "aurora", "Stalled")[0] == "False"
+    await harness.once()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+    assert "knownProblems" not in harness.world
+
+
 async def test_hibernation_does_not_hide_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     problem = "the backup is damaged: a segment is truncated"
     storage = (await stopped(Buckets(monkeypatch), saved=9, problem=problem)).world["storage"]
@@ -88,4 +105,5 @@ async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
     monkeypatch.setattr(ObjectStore, "sizes", away)
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == 7
+    assert "could not check" in harness.world["storage"]["bucketProblem"]
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
