@@ -35,6 +35,9 @@ _TEMPLATES = {
 }
 """The place that configures the pods of each component that runs a node."""
 
+_SHORTAGES = ("The node was low on resource", "The node had condition")
+"""The beginnings of the kubelet's messages for an eviction from a machine that is short of a resource."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Termination:
@@ -122,13 +125,14 @@ def _read_removal(pod: Object) -> Termination | None:
     disruption = conditions.get("DisruptionTarget", {})
     # The kubelet may set the condition before it gives the reason.
     is_explained = disruption.get("reason") != "TerminationByKubelet" or status.get("reason")
-    if status.get("reason") == "Evicted":
+    has_stopped = status.get("phase") == "Succeeded"
+    if cause := _find_eviction_cause(pod, disruption):
         reason = reasons.POD_EVICTED
         message = (
-            f"pod {name} was evicted: {_quote(status)}. Free that resource on the Kubernetes node, or request more of"
+            f"pod {name} was evicted: {cause}. Free that resource on the Kubernetes node, or request more of"
             f" it in {_template_of(pod)}"
         )
-    elif disruption.get("status") == reasons.TRUE and is_explained:
+    elif disruption.get("status") == reasons.TRUE and (is_explained or has_stopped):
         reason = reasons.POD_DISRUPTED
         message = f"Kubernetes is removing pod {name} ({disruption.get('reason')}): {_quote(disruption)}"
     else:
@@ -137,6 +141,23 @@ def _read_removal(pod: Object) -> Termination | None:
     time = timestamp(max(map(milliseconds_of, [pod["metadata"].get("creationTimestamp"), *times])))
     row = {"pod": name, "reason": reason, "time": time, "id": digest_of([uid_of(pod), reason])}
     return Termination(row=row, message=message)
+
+
+def _find_eviction_cause(pod: Object, disruption: Mapping[str, Any]) -> str:
+    """Return why the kubelet has evicted a pod, or an empty string if it has not.
+
+    If the node stops cleanly, the kubelet reports the phase Succeeded and drops the reason Evicted. A shortage on the
+    machine then shows only in the condition ``disruption``. A pod that has exceeded its own disk limit has no such
+    condition, but nothing else ends a pod that always restarts its containers and is not being deleted.
+    """
+    status = pod.get("status") or {}
+    if status.get("reason") == "Evicted":
+        return _quote(status)
+    if disruption.get("status") == reasons.TRUE:
+        return _quote(disruption) if _quote(disruption).startswith(_SHORTAGES) else ""
+    if status.get("phase") == "Succeeded" and not is_deleting(pod):
+        return "it has exceeded its ephemeral-storage or the size of an emptyDir, as its event Evicted shows"
+    return ""
 
 
 def _quote(source: Mapping[str, Any]) -> str:

@@ -30,9 +30,9 @@ def restarted(at_ms: int, *, count: int = 1, name: str = "node", **ending: Any) 
     return {"containerStatuses": [container]}
 
 
-def disrupted(at_ms: int, reason: str) -> dict[str, Any]:
+def disrupted(at_ms: int, reason: str, message: str = "") -> dict[str, Any]:
     condition = {"type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": timestamp(at_ms)}
-    return {"conditions": [condition]}
+    return {"conditions": [condition | {"message": message}]}
 
 
 async def report(harness: Harness, pod: str, status: dict[str, Any]) -> None:
@@ -98,6 +98,25 @@ async def test_drain_and_preemption_are_told_from_a_shortage(cause: str) -> None
     assert rows(harness) == [("aurora-1", "PodDisrupted")]
 
 
+@pytest.mark.parametrize(
+    ("message", "reason", "cause"),
+    [
+        ("", "PodEvicted", "ephemeral-storage"),
+        ("The node was low on resource: memory. ", "PodEvicted", "low on resource: memory"),
+        ("The node had condition: [DiskPressure]. ", "PodEvicted", "DiskPressure"),
+        ("Pod was terminated in response to imminent node shutdown.", "PodDisrupted", "node shutdown"),
+    ],
+)
+async def test_removal_is_reported_although_the_node_has_stopped_cleanly(message: str, reason: str, cause: str) -> None:
+    """The kubelet then reports the phase Succeeded, and drops the pod's reason."""
+    harness = await running(4)
+    conditions = disrupted(harness.now_ms, "TerminationByKubelet", message) if message else {}
+    await report(harness, "aurora-1", {"phase": "Succeeded", **conditions})
+    (event,) = harness.events(reason)
+    assert cause in event
+    assert rows(harness) == [("aurora-1", reason)]
+
+
 async def test_later_crash_does_not_hide_an_oom_kill() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", paused=True)
@@ -113,7 +132,8 @@ async def test_sidecars_and_planned_stops_are_not_reported() -> None:
     await report(harness, "aurora-1", restarted(harness.now_ms, name="mesh"))
     harness.kube.merge("Pod", "aurora-2", {"metadata": {"finalizers": ["example.com/hold"]}})
     harness.kube.remove("Pod", "aurora-2")
-    await report(harness, "aurora-2", restarted(harness.now_ms, reason="Completed", exitCode=0))
+    stopped = restarted(harness.now_ms, reason="Completed", exitCode=0)
+    await report(harness, "aurora-2", stopped | {"phase": "Succeeded"})
     assert rows(harness) == []
 
 
