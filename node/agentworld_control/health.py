@@ -14,7 +14,8 @@ from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control import health_checks
-from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, is_last_known, true, unknown
+from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, true, unknown
+from agentworld_control.last_known import is_last_known
 from agentworld_control.modules.observed import MODULE_CONDITIONS, check_modules
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER

@@ -16,8 +16,9 @@ from typing import Any
 
 from agentworld_client.nodes.status import BACKUP_DAMAGED, ISSUER_PENDING, NO_KEYS, StorageSummary
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, as_last_known
+from agentworld_control.conditions import FALSE, TRUE, Condition
 from agentworld_control.health_checks import find_storage_fault
+from agentworld_control.last_known import as_last_known
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER, STORAGE_FULL
 from agentworld_core.dataclass import dataclass

@@ -13,6 +13,7 @@ from typing import Any
 from agentworld_client.nodes.startup import round_progress
 from agentworld_client.nodes.status import StorageSummary
 from agentworld_control import conditions as reasons
+from agentworld_control.last_known import is_last_known
 from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.proposals.status import WARNING_CONDITIONS
 from agentworld_core.dataclass import dataclass
@@ -304,7 +305,7 @@ class WorldState:
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
         block_loss_messages = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
-        block_loss_messages = [message for message in block_loss_messages if not reasons.is_last_known(message)]
+        block_loss_messages = [message for message in block_loss_messages if not is_last_known(message)]
         # A node that is still starting may have the blocks, and so may the bucket.
         if block_loss_messages and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
             return block_loss_messages[0]
