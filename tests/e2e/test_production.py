@@ -8,6 +8,7 @@ import ssl
 import sys
 from operator import attrgetter
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pyrage
 import pytest
@@ -41,7 +42,7 @@ def connect(running: RunningWorld, folder: Path) -> str:
     """Run the page's commands for a client, and return an address at which this process is a client too."""
     commands = readme.code_block("Connect a client", "sh", page=PAGE)
     with running.gateway() as forwarded:
-        run(running.namespace, folder, commands.replace("localhost:8080", forwarded.removeprefix("http://")))
+        run(running.namespace, folder, commands.replace(":8080", f":{urlsplit(forwarded).port}"))
     url = running.gateway_url().replace("http://", "https://")
     tls = ssl.create_default_context(cafile=folder / "ca.crt")
     register_credentials(url, Credentials(token=running.token(), tls=tls))
@@ -82,6 +83,8 @@ def test_production_world_runs_rotates_and_is_restored(namespace: Namespace, tmp
         run(namespace, tmp_path, "\n".join(readme.code_blocks("Create the World", "sh", page=PAGE)))
         running.wait_ready()
         url = connect(running, tmp_path)
+        asyncio.run(act(url))
+        run(namespace, tmp_path, readme.code_block("Check the backup", "sh", page=PAGE))
         rotate_all_keys(running)
         asyncio.run(act(url, 3))
         before = asyncio.run(verify(url))
