@@ -42,7 +42,12 @@ for _ in range(100):
 """
 FILL_TMP = "import os; os.posix_fallocate(os.open('/tmp/large', os.O_CREAT | os.O_RDWR), 0, 2**29)"
 DISK_USAGE = "import shutil; disk = shutil.disk_usage('/data'); print(disk.used / (disk.used + disk.free))"
-NODE_MEMORY = "import re; print(re.search(r'RssAnon:\\s+(\\d+)', open('/proc/1/status').read())[1])"
+# Process 1 is tini. The node is the largest process of its container.
+NODE_MEMORY = """
+import pathlib, re
+statuses = "".join(path.read_text() for path in pathlib.Path("/proc").glob("[0-9]*/status"))
+print(max(map(int, re.findall(r"RssAnon:\\s+(\\d+)", statuses))))
+"""
 
 
 @dataclass(frozen=True)
