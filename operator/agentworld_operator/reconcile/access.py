@@ -376,10 +376,10 @@ class _AccessWriter:
         if is_needed and certificate is not None and certificate.chain:
             await self._ensure(tls.ingress_secret(self._world.metadata, certificate))
         elif live is not None and not is_needed:
-            await self._applier.delete(live)
+            await self._applier.try_delete(live)
         if not plan.tls.authority and not self._authority_problems:
             for leftover in _authority_objects(self._applier, self._world).values():
-                await self._applier.delete(leftover)
+                await self._applier.try_delete(leftover)
 
     async def _replace_data(self, live: Object, desired: Object) -> None:
         """Replace all entries of an object. Raise Conflict if it has changed since it was read."""

@@ -72,7 +72,8 @@ async def ensure_agent_seeds(scope: WorldScope) -> AgentSeeds:
                 " the old seed there, or remove the entry"
             )
     names = sorted(name for name in world.spec.agent_key_secrets if name in seeds or name in known)
-    await scope.applier.annotate(genesis, {KNOWN_SEEDS: ",".join(names)})
+    with scope.applier.noting_refusal(genesis):
+        await scope.applier.annotate(genesis, {KNOWN_SEEDS: ",".join(names)})
     return AgentSeeds(seeds=seeds, problems=tuple(problems))
 
 

@@ -6,9 +6,10 @@ World needs is "foreign", and is reported instead of overwritten.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from agentworld_core.manifests.resources import Metadata
@@ -200,10 +201,8 @@ class Applier:
 
     async def try_patch(self, live: Object, patch: Mapping[str, Any]) -> None:
         """Apply a JSON merge patch. If the API server rejects it, add that to ``refused`` instead of raising."""
-        try:
+        with self.noting_refusal(live):
             await self.patch(live, patch)
-        except KubernetesError as error:
-            self._record_refusal(live["kind"], name_of(live), error)
 
     async def delete(self, live: Object) -> None:
         """Delete an object, unless it is already being deleted."""
@@ -216,8 +215,17 @@ class Applier:
 
     async def try_delete(self, live: Object) -> None:
         """Delete an object. If the API server rejects that, add it to ``refused`` instead of raising."""
-        try:
+        with self.noting_refusal(live):
             await self.delete(live)
+
+    @contextlib.contextmanager
+    def noting_refusal(self, live: Object) -> Iterator[None]:
+        """End only this block if the API server rejects a write of the object, and add that to ``refused``.
+
+        An error would end the reconcile, so a policy that protects one object would stop the repair of all pods.
+        """
+        try:
+            yield
         except KubernetesError as error:
             self._record_refusal(live["kind"], name_of(live), error)
 
@@ -226,7 +234,7 @@ class Applier:
         names = frozenset(keep)
         for name, live in self.owned(kind).items():
             if name not in names:
-                await self.delete(live)
+                await self.try_delete(live)
 
     async def remove_annotation(self, resource: Object, key: str) -> None:
         """Remove an annotation whose request has been served, unless the user has changed its value in the meantime."""

@@ -202,7 +202,8 @@ class KubernetesBackend:
         newest = self.stored_keys[key].newest
         live = self._applier.get("Secret", newest.secret) if newest is not None else None
         if newest is not None and newest.progress != progress and live is not None:
-            await self._applier.annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
+            with self._applier.noting_refusal(live):
+                await self._applier.annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
             self._reload_key(key)
         if active_key_id and not self._validator_of_key[key]:
             self._active_governance_keys[key] = active_key_id
@@ -216,7 +217,7 @@ class KubernetesBackend:
         for stored in self.stored_keys[key].usable:
             live = self._applier.get("Secret", stored.secret)
             if stored.entry.key_id in key_ids and live is not None:
-                await self._applier.patch(live, {"data": {files.PRIVATE_KEY: None}})
+                await self._applier.try_patch(live, {"data": {files.PRIVATE_KEY: None}})
         self._reload_key(key)
 
     async def forget_keys(self, key: str, key_ids: Collection[str]) -> None:
@@ -229,7 +230,7 @@ class KubernetesBackend:
             if live and live.get("type") == files.KEY_SECRET_TYPE and data_of(live).keys() <= {"key-id", "public-key"}
         ]
         for live in unneeded[:MAX_DELETED_SECRETS]:
-            await self._applier.delete(live)
+            await self._applier.try_delete(live)
         self._reload_key(key)
 
     async def supplied_key_id(self, key: MembershipKey) -> str:
@@ -335,11 +336,12 @@ class KubernetesBackend:
             if files or self._is_party:
                 await self._applier.create(desired)
         elif not (files or self._is_party):
-            await self._applier.delete(live)
+            await self._applier.try_delete(live)
         elif self.unsigned() != files:
             removals = dict.fromkeys(live.get("binaryData") or {})
             version = {"resourceVersion": live["metadata"]["resourceVersion"]}
-            await self._applier.patch(live, {"metadata": version, "binaryData": {**removals, **desired["binaryData"]}})
+            content = {**removals, **desired["binaryData"]}
+            await self._applier.try_patch(live, {"metadata": version, "binaryData": content})
 
     @property
     def _unsigned_config_map(self) -> Object | None:

@@ -106,7 +106,7 @@ async def delete_departed_validators(scope: WorldScope, membership: MembershipRe
         for obj in scope.applier.owned(kind).values():
             validator = label(obj, VALIDATOR_LABEL)
             if validator and validator not in staying:
-                await scope.applier.delete(obj)
+                await scope.applier.try_delete(obj)
     return departed
 
 
@@ -160,8 +160,9 @@ async def delete_unused_resources(scope: WorldScope, nodes: NodeObservation) -> 
         if not membership.allows_deletions or is_deleting(raw) or not is_surplus(world, topology.validator(name)):
             continue
         if not membership.needs_node(node.node_id, is_running=False) and name not in scope.applier.owned("Pod"):
-            await _delete_unused_volume(scope, nodes, raw)
-            await _delete(context, raw)
+            with scope.applier.noting_refusal(raw):
+                await _delete_unused_volume(scope, nodes, raw)
+                await _delete(context, raw)
     if not membership.allows_deletions:
         return
     # Delete the implied MembershipKeys of deleted validators, and the Secrets of deleted keys that are not trusted.
@@ -170,7 +171,8 @@ async def delete_unused_resources(scope: WorldScope, nodes: NodeObservation) -> 
         is_implied = label(raw, IMPLIED_LABEL) == "true" and belongs_to(raw, world.metadata.uid)
         owner = str((raw.get("spec") or {}).get("validator", ""))
         if is_implied and owner and owner not in validators and not is_deleting(raw):
-            await _delete(context, raw)
+            with scope.applier.noting_refusal(raw):
+                await _delete(context, raw)
     existing = [key.name for key in topology.keys if key.name not in topology.former_keys]
     # A MembershipKey that takes the place of another one has a copy of the key that signs.
     copied_ids = {signer.key_id for name in existing for signer in scope.backend.signers(name).values()}
@@ -178,7 +180,7 @@ async def delete_unused_resources(scope: WorldScope, nodes: NodeObservation) -> 
     for secret in scope.applier.owned("Secret").values():
         key = label(secret, KEY_LABEL)
         if key and key not in existing and key_id_in(secret, "key-id") not in needed_ids:
-            await scope.applier.delete(secret)
+            await scope.applier.try_delete(secret)
 
 
 async def _delete_unused_volume(scope: WorldScope, nodes: NodeObservation, validator: Object) -> None:

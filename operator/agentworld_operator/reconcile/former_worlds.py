@@ -130,7 +130,7 @@ async def recheck_bucket(scope: WorldScope, nodes: NodeObservation, *, acting: b
             return (true(reasons.DEGRADED, reasons.BUCKET_UNCHECKED, _describe_unchecked(scope)),)
         record = json.dumps({location: worlds}) if worlds else ""
         if acting:
-            await scope.applier.patch(config_map, {"metadata": {"annotations": {FORMER_WORLDS: record or None}}})
+            await scope.applier.try_patch(config_map, {"metadata": {"annotations": {FORMER_WORLDS: record or None}}})
     with contextlib.suppress(ValueError, LookupError, TypeError):  # nothing was found, or only in an earlier location
         worlds = decode_json(record)[location]
         message = (

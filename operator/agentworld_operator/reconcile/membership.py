@@ -170,9 +170,10 @@ async def _destroy_replaced_identities(scope: WorldScope, membership: Membership
             is_mounted = any(volume.get("secret", {}).get("secretName") == name_of(secret) for volume in volumes)
             is_replaced = name in backend.peer_ids and not is_mounted
         if is_replaced:
-            await scope.applier.delete(secret)
-            if reference is None:
-                del backend.peer_ids[name], backend.identities[name]
+            with scope.applier.noting_refusal(secret):
+                await scope.applier.delete(secret)
+                if reference is None:
+                    del backend.peer_ids[name], backend.identities[name]
 
 
 def _members_with_listed_identity(scope: WorldScope, nodes: NodeObservation, directory: Directory) -> list[str]:

@@ -83,7 +83,7 @@ async def _ensure_route(scope: WorldScope, kind: str, desired: Object | None) ->
     applier = Applier(context.kube, scope.world.metadata, existing, context.applied_versions, given=scope.applier.given)
     if desired is None:
         await applier.prune(kind, keep=())
-        return []
+        return [f"the API server rejected the deletion of {text}. Change that policy" for text in applier.refused]
     stored = await applier.ensure(desired)
     field = ROUTE_FIELDS[kind]
     if applier.foreign:

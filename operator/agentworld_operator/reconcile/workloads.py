@@ -118,7 +118,8 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     is_left_behind = is_follower_left_behind(nodes.statuses.values(), reached=height, recorded=recorded)
     is_due = not recorded or height < recorded or has_new_start or is_left_behind
     if scope.genesis_config_map and height and is_due:
-        await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
+        with scope.applier.noting_refusal(scope.genesis_config_map):
+            await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
     # This follows the write. If the reconcile ends there, the next one must still see the start as new.
     awaiting_pod.clear()
     awaiting_pod.update(missing)
@@ -174,7 +175,7 @@ async def _ensure_shared_objects(
     if sinks.secret is not None:
         desired.insert(0, sinks.secret)  # before the settings that need it
     elif old_sinks_secret is not None:
-        await applier.delete(old_sinks_secret)
+        await applier.try_delete(old_sinks_secret)
     ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
     budget = services.disruption_budget(topology, membership.in_force, ready, present=nodes.present_elsewhere)
     desired += [budget] if budget else []
@@ -290,7 +291,7 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
             if await _ensure_pod(scope, node, claim=volumes[name].claim, shared_revision=shared_revision):
                 outdated.append(name)
         elif pod := scope.applier.get_owned("Pod", name):
-            await scope.applier.delete(pod)
+            await scope.applier.try_delete(pod)
     template_changes = await ensure_followers(scope, digest_of(config))
     for name, volume in volumes.items():
         if volume.abandoned_claim:
@@ -341,7 +342,7 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     has_volume = applier.get("PersistentVolumeClaim", claim_of(pod)) is not None
     cannot_start = not has_volume or lacks_pull_secret(pod, scope.world, image)
     if _is_dead_end(pod, outdated=is_outdated or cannot_start, now_ms=scope.now_ms):
-        await applier.delete(pod)
+        await applier.try_delete(pod)
         return False
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
