@@ -12,6 +12,7 @@ from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, UNKNOWN, Condition, true
 from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_core.membership.directory import find_member
+from agentworld_core.membership.rotation import is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.status.facts import WorldFacts
 from agentworld_operator.status.kstatus import OUTAGE_REASONS, Progress
@@ -72,7 +73,9 @@ def world_progress(facts: WorldFacts, findings: Sequence[Condition]) -> Progress
 
 
 def _world_work(facts: WorldFacts, findings: Sequence[Condition]) -> Iterator[Condition]:
-    if not facts.topology.party:  # in a shared world, the document may be another party's proposal
+    plan = facts.membership.plan
+    # In a shared world, the document may be another party's proposal. It counts only if our own members must change.
+    if not facts.topology.party or (plan is not None and not is_idle(plan.members)):
         yield from (item for item in findings if item.reason == reasons.SIGNATURES_MISSING)
     for unfinished in (
         (reasons.INITIALIZED, FALSE),

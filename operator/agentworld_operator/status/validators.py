@@ -225,7 +225,8 @@ def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
         )
     if facts.directory is None:
         return unknown(kind, reasons.NODES_UNREACHABLE, "no node that knows the current members is responding")
-    if facts.membership.behind and not facts.topology.party:
+    # The other parties may have added a validator in a block that no node of this party has yet, as after a restore.
+    if facts.membership.behind and not (facts.topology.party and facts.is_member(node)):
         return unknown(kind, reasons.SYNCING, "no node is in sync, so the current members are unknown")
     if facts.is_member(node):
         if node.leaving:

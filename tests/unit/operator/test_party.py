@@ -327,6 +327,16 @@ async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
     assert len(harness.events("KeyRotated")) == 1
 
 
+async def test_party_is_not_done_until_the_others_have_signed_its_own_change() -> None:
+    harness = await founder()
+    harness.apply("Validator", "aurora-0", weight=2)
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Reconciling") == ("True", "SignaturesMissing")
+    harness.nodes.cosign("ada", "bob")
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Reconciling")[0] == "False"
+
+
 async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
     text_snapshot: SnapshotAssertion,
 ) -> None:
