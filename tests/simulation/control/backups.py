@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any
 
 from agentworld_client.nodes.status import BACKUP_DAMAGED, AlertsState, MemberRevocations, Reconciliation
+from agentworld_control.restore.unsigned_backup import restrict_to_party
 from agentworld_core.hashing import content_id
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.edits import (
@@ -72,7 +73,8 @@ def _absent_members(plane: SimulatedCluster) -> list[str]:
     """Return the members that do not run with their listed identity, although no manifest suspends them."""
     running = {(node.node_id, node.peer_id) for node in plane.nodes.nodes.values()}
     suspended = [name for name, item in plane.resources("Validator").items() if item["spec"].get("suspend")]
-    members = [member for member in plane.chain[-1].members if member.member_id not in suspended]
+    own = restrict_to_party(plane.chain[-1], NAME if "join" in plane.kube.read("World", NAME)["spec"] else "")
+    members = [member for member in own.members if member.member_id not in suspended]
     return [member.member_id for member in members if (member.member_id, member.peer_id) not in running]
 
 
@@ -168,7 +170,7 @@ class KnownProblems:
 
     def _describe_subject(self, world: Any, reason: str, trouble: Trouble) -> list[Any]:
         validator = self._plane.resources("Validator").get(trouble.node)
-        is_member = any(member.member_id == trouble.node for member in self._plane.chain[-1].members)
+        is_member = any(member.member_id == trouble.node for item in self._plane.chain[-1:] for member in item.members)
         subject: list[Any] = [validator is not None, is_member]
         if reason == _BACKUP:
             subject.append(world["spec"].get("storage", {}).get("objectStore"))

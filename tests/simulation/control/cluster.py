@@ -49,6 +49,7 @@ from tests.simulation.control.plane import SimulatedPlane
 from tests.simulation.control.refusals import Refusal
 from tests.simulation.control.tools import CLIENT_SIDE, PATCH, SERVER_SIDE, applied
 from tests.simulation.control.user import NAME, WORLD, Key, Spec, merged
+from tests.simulation.kernel import Violation
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator import buckets
 from tests.unit.operator.fake_kube import MANAGED_KINDS, FakeKube, Killed, Object
@@ -249,7 +250,7 @@ class SimulatedCluster(SimulatedPlane):
         self._buckets.stores.pop(name, None)
         store, genesis_hash, rows = self._buckets.at(name), content_id(genesis), []
         store.put(f"{genesis_hash[:2]}/{genesis_hash}", genesis)
-        held = {key_id: item for obj in self.resources("Secret").values() for key_id, item in keys_in(obj).items()}
+        held = self.block_signers()
         for height in range(1, _RESTORED_HEIGHT + 1):
             documents = [encode(item) for item in buckets.build_block(old.chain[-1], held, height=height)]
             for data in documents:
@@ -268,6 +269,9 @@ class SimulatedCluster(SimulatedPlane):
         self._start_cluster(old.delays)
         self.nodes.document, self.nodes.chain, self.nodes.height = old.document, old.chain, _RESTORED_HEIGHT
         self.nodes.backups = {prefix: dataclasses.replace(item, height=0) for prefix, item in old.backups.items()}
+
+    def block_signers(self) -> dict[str, Ed25519Signer]:
+        return {key_id: item for obj in self.resources("Secret").values() for key_id, item in keys_in(obj).items()}
 
     async def wait_for_genesis(self) -> None:
         for number in range(15):
@@ -338,6 +342,9 @@ class SimulatedCluster(SimulatedPlane):
     async def _report_refusal(self, error: KubernetesError) -> None:
         """Handle a reconcile that a refusal has ended, as the controller does once that has lasted for a minute."""
         self._retry_refused(error)
+        is_running = "genesisHash" in self.resources("World").get(NAME, {}).get("status", {})
+        if is_running and all(item.kind not in ("Pod", "PersistentVolumeClaim") for item in self.refusals):
+            raise Violation("REPAIRS", f"a refusal ends the reconcile, so that no lost pod would return: {error}")
         self.harness.outcome = Outcome()
         try:
             await report_failure(self.harness.context, "default", NAME, str(error))

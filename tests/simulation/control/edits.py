@@ -255,7 +255,7 @@ async def lose_and_restore(user: User, rng: random.Random, changes: Spec) -> boo
     status = user.plane.resources("World")[NAME].get("status", {})
     if not user.plane.can_restore():
         return False
-    options = rng.choice([{}, {}, {"ifMissing": "Create"}, {"newKeys": True}])
+    options = rng.choice([{}, {}, {"ifMissing": "Create"}, {} if "join" in user.spec else {"newKeys": True}])
     declaration = {"genesisHash": status["genesisHash"], "identityRef": {"name": "backup-key", "key": "key.txt"}}
     user.notes.append("lose the cluster")
     user.plane.lose_cluster()

@@ -118,7 +118,6 @@ EXCLUDED = {
     "World storage.journalEventsPerSegment": _FIXED_BY_GENESIS,
     "World storage.snapshotInterval": _FIXED_BY_GENESIS,
     "World validators.template.storage.storageClassName": _IMMUTABLE,
-    "World join": "a party needs the control planes of other parties, which the node simulator runs",
     "World restore.height": "it gives up later changes on purpose, so oracles 2 and 3 do not apply",
     "Validator validatorId": _IMMUTABLE,
     "Validator storage.storageClassName": _IMMUTABLE,

@@ -20,9 +20,12 @@ def check_mistakes(oracles: Oracles, plane: SimulatedCluster) -> None:
     _check_columns(plane, world)
     _check_named(oracles, plane)
     # A new World, or one that has yet to adopt its objects, has no valid manifests to run from.
-    if "genesisHash" not in world["status"] or world["spec"].get("paused") or plane.refusals:
+    if "genesisHash" not in world["status"] or world["spec"].get("paused"):
         return
-    _check_tokens(plane, world["spec"])
+    if not plane.refusals:
+        _check_tokens(plane, world["spec"])
+    elif any(item.kind == "Pod" for item in plane.refusals):
+        return
     if world["spec"].get("hibernated"):
         running = sorted(plane.resources("Pod").keys() & plane.resources("Validator").keys())
         require(not running, "REPAIRS", f"the World is hibernated, but has the pods {running}")
@@ -52,7 +55,8 @@ def _needs_pod(plane: SimulatedCluster, name: str, world: Spec) -> bool:
 def _check_columns(plane: SimulatedCluster, world: Spec) -> None:
     running = plane.running_when_polled
     if summary := world["status"].get("validators", {}).get("summary"):
-        count = len(running & plane.resources("Validator").keys())
+        replicas = {f"{NAME}-{number}" for number in range(world["spec"]["validators"]["replicas"])}
+        count = len(running & {*replicas, *plane.resources("Validator")})  # a paused World generates no Validator
         require(int(summary.split("/")[0]) <= count, "COLUMNS", f"VALIDATORS is {summary}, but {count} nodes run")
     for name, validator in plane.resources("Validator").items():
         status = validator.get("status", {})

@@ -57,6 +57,8 @@ class PatchOracles:
 
     def _look_at(self, key: Key, resource: Spec) -> _Seen | None:
         identity = self.plane.clusters, resource["metadata"]["uid"]
+        if self.plane.condition(key, "Degraded").get("reason") == "InvalidSpec":
+            return None  # the status refuses the edit, which is no acknowledgement
         try:
             spec = as_manifest(parse_manifest(resource).spec)
         except InvalidManifest:
@@ -106,7 +108,7 @@ class PatchOracles:
         keys = self.plane.resources("MembershipKey").values()
         events = [item for item in self.plane.resources("Event").values() if item["reason"] == "RestoreWarning"]
         is_named = any(" ".join(key) in item["message"] or " more are not" in item["message"] for item in events)
-        return is_named and any(item["spec"].get("publicKey") for item in keys)
+        return is_named and ("join" in self.user.spec or any(item["spec"].get("publicKey") for item in keys))
 
 
 def _differences(wanted: dict[Path, Any], actual: dict[Path, Any], *, ignored: set[Path]) -> list[Path]:

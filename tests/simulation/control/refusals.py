@@ -39,6 +39,8 @@ async def refuse(user: User, rng: random.Random) -> None:
     user.plane.refusals = [rng.choice([quota, quota, *policies])]
     user.notes.append(f"the cluster gets {user.plane.refusals[0]}")
     await EDITS[rng.choice(["schedule", "patch-validator", "revoke", "rotate"])].run(user, rng)
+    if rng.random() < 0.3:
+        await EDITS["evict"].run(user, rng)
 
 
 def lift(user: User) -> None:

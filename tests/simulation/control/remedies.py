@@ -123,6 +123,10 @@ def replace_offline_key(user: User, _key: Key, match: re.Match[str]) -> None:
 
 
 def _rotate(user: User, key: Key) -> None:
+    """Rotate a key, unless the World's status names a cause for which no key can be created."""
+    is_refused = "the API server rejected" in user.plane.condition(WORLD, "Degraded").get("message", "")
+    if is_refused or user.plane.condition(WORLD, "Ready").get("reason") == "InvalidSpec":
+        return
     spec, signer = _spec(user, key), user.generate_key()
     change = {"generation": spec.get("generation", 1) + 1}
     if "publicKey" in spec:

@@ -29,6 +29,7 @@ from tests.simulation.control.cluster_oracles import ClusterOracles
 from tests.simulation.control.edits import MACHINE, SIMULATED_CLUSTER, Step, draw_steps, run_step
 from tests.simulation.control.machine import SimulatedMachine
 from tests.simulation.control.oracles import Oracles, require
+from tests.simulation.control.party import PARTY, PartyOracles, SimulatedParty, draw_party_steps
 from tests.simulation.control.plane import SimulatedPlane
 from tests.simulation.control.remedies import complaints, follow_remedy
 from tests.simulation.control.tools import CLIENT_SIDE, SERVER_SIDE
@@ -40,6 +41,7 @@ Script = Callable[[User], Awaitable[None]]
 
 MAX_REMEDIES = 25
 _DAY_MS = 86_400_000
+_ORACLES = {SimulatedMachine: Oracles, SimulatedCluster: ClusterOracles, SimulatedParty: PartyOracles}
 _MEMORY = "/dev/shm" if os.path.isdir("/dev/shm") else None
 
 
@@ -51,11 +53,14 @@ class Bug(PlantedBug):
 
 
 def plane_of(seed: int) -> str:
+    if seed % 10 == 7:
+        return PARTY
     return MACHINE if seed % 5 == 4 else SIMULATED_CLUSTER
 
 
 def steps_of(seed: int) -> list[Step]:
-    return draw_steps(random.Random(f"{seed}/steps"), plane_of(seed))
+    rng = random.Random(f"{seed}/steps")
+    return draw_party_steps(rng) if plane_of(seed) == PARTY else draw_steps(rng, plane_of(seed))
 
 
 def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, steps: Sequence[Step] | None = None) -> Outcome:
@@ -68,7 +73,8 @@ def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, steps: Sequen
 
     rng, reached = random.Random(f"{seed}/world"), Counter[str]()
     delays = None if plane_of(seed) == MACHINE else Delays(*(rng.choice([0, 1, 1, 3]) for _ in range(5)))
-    outcome = play(script, replicas=rng.choice([1, 3, 4, 4, 4, 5]), delays=delays, seed=seed, bug=bug, trace=trace)
+    replicas = rng.choice([1, 1, 2] if plane_of(seed) == PARTY else [1, 3, 4, 4, 4, 5])
+    outcome = play(script, replicas=replicas, delays=delays, seed=seed, bug=bug, trace=trace)
     return dataclasses.replace(outcome, reached=outcome.reached + reached)
 
 
@@ -87,7 +93,7 @@ def play(
         if delays is None:
             plane = SimulatedMachine(Path(stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY)), "aurora"))
         else:
-            plane = SimulatedCluster(patch, delays)
+            plane = (SimulatedParty if plane_of(seed) == PARTY else SimulatedCluster)(patch, delays)
             plane.tool = SERVER_SIDE if seed % 2 else CLIENT_SIDE
         patch.setattr(time, "time_ns", lambda: plane.now_ms * 1_000_000)
         run = _Run(plane, seed, trace=trace)
@@ -107,7 +113,7 @@ def play(
 class _Run:
     def __init__(self, plane: SimulatedPlane, seed: int, *, trace: int):
         self.plane, self.user, self._trace = plane, User(plane, seed), trace
-        self.oracles = (ClusterOracles if isinstance(plane, SimulatedCluster) else Oracles)(plane, self.user)
+        self.oracles = _ORACLES[type(plane)](plane, self.user)
         self._known = KnownProblems(plane, self.oracles.reached)
         plane.on_reconcile = self._check
 
@@ -121,7 +127,7 @@ class _Run:
     async def play(self, replicas: int, script: Script) -> Violation | None:
         try:
             self.plane.prepare()
-            self.user.commit({WORLD: {"validators": {"replicas": replicas}}})
+            self.user.commit({WORLD: {**self.plane.first_spec, "validators": {"replicas": replicas}}})
             await self.plane.settle()
             await script(self.user)
             await self._converge()

@@ -25,6 +25,7 @@ REACHED = (
     "edit refused",
     "manifest pruned",
     "module ready",
+    "party done",
     "patch not acknowledged",
     "patch stored",
     "pod returned beside a mistake",
