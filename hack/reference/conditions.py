@@ -111,7 +111,7 @@ kubectl wait aw/aurora --for=condition=Ready --timeout=5m
 
 The column "Healthy" shows the status of a condition when nothing needs attention, and the column "Meaning if `True`"
 describes the status `True`. A condition is `Unknown` if no validator responds, or if the nodes are not polled because
-the manifests are invalid or the supervisor has failed.
+the World has no valid manifests to run from, or the control plane has failed.
 
 {types}
 {_DEPLOYMENTS}

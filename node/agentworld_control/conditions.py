@@ -185,8 +185,8 @@ OVERLAP = "Overlap"
 #: The condition is healthy.
 AS_EXPECTED = "AsExpected"
 
-#: The manifests are invalid or contradict each other.
-#: Action: Correct the fields that the message names.
+#: The manifests are invalid or contradict each other. The last valid ones stay in force.
+#: Action: Correct the fields that the message names. See docs/operations/managing-worlds.md.
 #: Event: Warning.
 INVALID_SPEC = "InvalidSpec"
 

@@ -223,8 +223,7 @@ groups:
         annotations:
           summary: World {{ $labels.world }} has been degraded for at least 15 minutes ({{ $labels.reason }}).
           description: >-
-            Run `kubectl describe aw` for this World. The Degraded condition gives the cause and the remedy. If the
-            manifests are invalid, see the Ready condition.
+            Run `kubectl describe aw` for this World. The Degraded condition gives the cause and the remedy.
 
       - alert: WorldSharesNode
         expr: >-

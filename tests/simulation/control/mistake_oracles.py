@@ -54,7 +54,8 @@ def _needs_pod(plane: SimulatedCluster, name: str, world: Spec) -> bool:
 
 def _check_columns(plane: SimulatedCluster, world: Spec) -> None:
     running = plane.running_when_polled
-    if summary := world["status"].get("validators", {}).get("summary"):
+    summary = world["status"].get("validators", {}).get("summary", "?")
+    if not summary.startswith("?"):
         replicas = {f"{NAME}-{number}" for number in range(world["spec"]["validators"]["replicas"])}
         count = len(running & {*replicas, *plane.resources("Validator")})  # a paused World generates no Validator
         require(int(summary.split("/")[0]) <= count, "COLUMNS", f"VALIDATORS is {summary}, but {count} nodes run")

@@ -31,7 +31,8 @@ def kinds(harness: Harness) -> set[str]:
 
 def data(harness: Harness) -> dict[str, Any]:
     """Return the data that cannot be recreated: the genesis, and the Secrets with keys and tokens."""
-    secrets = [name for name in harness.kube.names("Secret") if name not in ("aurora-access", "aurora-internal")]
+    recreated = ("aurora-access", "aurora-internal", "aurora.manifests")
+    secrets = [name for name in harness.kube.names("Secret") if name not in recreated]
     found = {name: harness.kube.read("Secret", name)["data"] for name in secrets}
     return {**found, "genesis": harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"]}
 

@@ -43,6 +43,7 @@ TESTED_ELSEWHERE = (
     "restore",
     "trust",
     "updateStrategy",
+    "validators.keyRotation",
 )
 """Fields that affect no Kubernetes object, or only in combination with another field. They have their own tests."""
 
@@ -58,6 +59,7 @@ SKIPPED_WHILE_RUNNING = (
     "restore",
     "trust",
     "updateStrategy",
+    "validators.keyRotation",
 )
 """The fields that the test of a running World skips, for the same reason."""
 
@@ -133,6 +135,7 @@ def not_as_declared(harness: Harness) -> list[str]:
 def created_objects(harness: Harness) -> dict[Any, Any]:
     """Return the objects that the operator has created, without their status and volatile metadata."""
     made = {key: item for key, item in harness.kube.objects.items() if key[0] not in ("World", "Event", "Lease")}
+    made.pop(("Secret", "default", "aurora.manifests"))  # it changes with every edit, also with one that is lost
     return {
         key: {**item, "status": None, "metadata": {**item["metadata"], **VOLATILE_METADATA}}
         for key, item in made.items()
@@ -174,6 +177,9 @@ async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_cond
         await harness.settle()
         if f"spec.{path}" in " ".join(item["message"] for item in harness.world["conditions"]):
             continue
+        if harness.condition("World", "aurora", "FieldsEffective") == ("False", "ReferenceUnusable"):
+            harness.lose_last_valid()  # the edit would otherwise wait for the ConfigMap or Secret that it names
+            await harness.settle()
         assert created_objects(harness) != before, f"an edit of {path} is lost"
         assert not_as_declared(harness) == [], path
         assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected"), path

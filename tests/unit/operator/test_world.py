@@ -131,7 +131,7 @@ async def test_world_owns_every_object_that_can_be_recreated() -> None:
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     for (kind, _, name), obj in harness.kube.objects.items():
         owners = [owner["uid"] for owner in obj["metadata"].get("ownerReferences", [])]
-        is_recreated = name in ("aurora-access", "aurora-internal")
+        is_recreated = name in ("aurora-access", "aurora-internal", "aurora.manifests")
         if (kind in lasting and not is_recreated) or name in ("aurora-genesis", "aurora-membership"):
             assert owners == [], name
         elif not name.startswith("aurora-gateway-") or kind != "Pod":
