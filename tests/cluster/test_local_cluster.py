@@ -94,6 +94,22 @@ def assert_policies_are_enforced(tool: Tool, folder: Path) -> None:
     socket.create_connection((server, 8000), timeout=DEFAULT_TIMEOUT_SECONDS).close()
 
 
+def assert_host_reaches_a_protected_service_on_the_second_node(tool: Tool) -> None:
+    """Check that the policy of ``assert_policies_are_enforced`` does not block what the first node forwards."""
+    pod_ip = run_busybox(tool, "far", node="node2", script="exec httpd -f -p 8000 -h /")
+    tool.run("kubectl", "label", "--overwrite", "pod", "far", "run=server", "place=far")
+    service_ip = tool.run("kubectl", "expose", "pod", "far", "--port=8000", "--output=jsonpath={.spec.clusterIP}")
+    connect = ("kubectl", "exec", "box", "--", "nc", "-w", "2", pod_ip, "8000", "-e", "true")
+    wait_until(lambda: tool.try_run(*connect).returncode == 1, what="the policy to block a pod")
+
+    def is_reachable() -> bool:
+        with socket.socket() as client:
+            client.settimeout(2)
+            return client.connect_ex((service_ip, 8000)) == 0
+
+    wait_until(is_reachable, what="a connection from the host to the Service")
+
+
 @pytest.mark.long
 def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(
     tool: Tool, other: Tool, tmp_path: Path
@@ -149,6 +165,7 @@ def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_o
 
     wait_until(started_again, what="the pod, with its volume")
     assert_policies_are_enforced(tool, tmp_path)
+    assert_host_reaches_a_protected_service_on_the_second_node(tool)
 
 
 @pytest.mark.long

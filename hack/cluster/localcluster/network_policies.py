@@ -26,12 +26,14 @@ def enforce(node: Node) -> None:
 
 
 def _adjust_rules(node: Node) -> None:
-    host_ip = node.machine.addresses.host_ip
+    addresses = node.machine.addresses
+    # The host reaches Services through the first node, which forwards to the other nodes under its own address.
+    host_ips = f"{addresses.host_ip},{addresses.node_ip(1)}"
     rules = [
         "*mangle",
         # Policies never block a pod's own node. The host plays that part for all pods, because the API server and the
         # tests run there.
-        f"-A PREROUTING -s {host_ip} -m conntrack --ctstate NEW -j MARK --set-mark {_ALLOWED_MARK}",
+        f"-A PREROUTING -s {host_ips} -m conntrack --ctstate NEW -j MARK --set-mark {_ALLOWED_MARK}",
         # kube-router rejects a blocked connection. Calico and Cilium drop it, which is harder on the client.
         "-A OUTPUT -p icmp --icmp-type port-unreachable -j DROP",
         "COMMIT",
