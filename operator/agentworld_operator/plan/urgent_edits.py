@@ -19,7 +19,7 @@ _ACCESS, _ANONYMOUS, _TOKENS = "gateway.access", "gateway.access.anonymous", "ga
 _ROLES = ("None", "Player", "Read", "Submit")
 """The roles of anonymous clients, from the fewest rights to the most."""
 
-_FIELDS = {
+_FIELDS: dict[str, list[tuple[str, ...]]] = {
     "World": [
         ("hibernated",),
         ("paused",),

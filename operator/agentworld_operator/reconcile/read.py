@@ -18,6 +18,8 @@ from agentworld_operator.plan.last_valid import revision_of
 from agentworld_operator.plan.manifest_checks import (
     find_contradictions,
     find_new_missing_inputs,
+    find_unusable_identities,
+    new_identities,
     parse_resource,
     validator_templates,
 )
@@ -89,10 +91,17 @@ async def _check_edits(
     former = _parse_all(last_valid, parse)[0].values()
     records = read_records(secret for secret in secrets.values() if belongs_to(secret, uid_of(raw_world)))
     templates = validator_templates([*live.resources.values(), *former])
-    referenced = await read_referenced(context.kube, template_references(templates, namespace=namespace))
+    references = template_references(templates, namespace=namespace)
+    # The identity is an urgent edit, so it also counts in a manifest that does not parse.
+    named = [(raw.get("spec") or {}).get("identity") or {} for raw in live.manifests.values()]
+    names = {(identity.get("secretRef") or {}).get("name") for identity in named}
+    references += [("Secret", namespace, name) for name in sorted(filter(None, names))]
+    referenced = await read_referenced(context.kube, references)
 
     def find_problems(resources: Collection[Resource]) -> list[InvalidField]:
         missing = find_new_missing_inputs(resources, referenced, namespace=namespace, last_valid=former)
+        identities = new_identities(resources, last_valid=former)
+        missing += find_unusable_identities(identities, referenced, namespace=namespace)
         return [*find_contradictions(resources, records=records), *missing]
 
     return choose_manifests(live.manifests, last_valid, parse=parse, find_problems=find_problems)

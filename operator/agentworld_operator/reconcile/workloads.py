@@ -355,7 +355,7 @@ def _is_held_by_foreign_object(scope: WorldScope) -> bool:
     """Return whether a name conflict prevents new pods. A World that has run waits only for objects that pods use."""
     if not scope.stored_status.get("directory"):
         return bool(scope.applier.foreign)
-    unused = (*_KINDS_UNUSED_BY_PODS, f"Secret {record_name(scope.world.name)}")
+    unused: tuple[str, ...] = (*_KINDS_UNUSED_BY_PODS, f"Secret {record_name(scope.world.name)}")
     unused += tuple(f"Service {objects.follower_name(scope.world.name, kind)}" for kind in FOLLOWERS)
     return not all(description.startswith(unused) for description in scope.applier.foreign)
 

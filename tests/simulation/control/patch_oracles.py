@@ -14,7 +14,7 @@ from agentworld_operator.plan.edits import read_records
 from agentworld_operator.resources.objects import MANAGER
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.oracles import is_generated, require
-from tests.simulation.control.user import NAME, Key, Spec, User
+from tests.simulation.control.user import NAME, WORLD, Key, Spec, User
 from tests.unit.operator.managed_fields import Path, fields_of, owners_of
 
 USER_FIELDS = {
@@ -57,7 +57,7 @@ class PatchOracles:
 
     def _look_at(self, key: Key, resource: Spec) -> _Seen | None:
         identity = self.plane.clusters, resource["metadata"]["uid"]
-        if self.plane.condition(key, "Degraded").get("reason") == "InvalidSpec":
+        if f"the edit of {' '.join(key)} is refused" in self.plane.condition(WORLD, "Degraded").get("message", ""):
             return None  # the status refuses the edit, which is no acknowledgement
         try:
             spec = as_manifest(parse_manifest(resource).spec)

@@ -19,6 +19,7 @@ from tests.unit.operator.harness import Harness, running
 WORLD, RECORD = ("World", "aurora"), "aurora.manifests"
 TYPO = {"backup": {"recipients": ["age1pl6z54s6m67jfs8ht3nkl6r40ca2qc3l8g8hftmvp5aesr48kpks455zxq"]}}
 _VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "nowhere", "key": "entry"}}}
+_MISSING_IDENTITY = {"secretRef": {"name": "nowhere", "key": "entry"}}
 MISSING_INPUT = {"validators": {"template": {"env": [_VARIABLE]}}}
 
 
@@ -44,6 +45,7 @@ async def assert_pod_returns(harness: Harness) -> None:
         (WORLD, {"validators": {"replicas": 0}}, "in force for spec.validators.replicas (1)"),
         (WORLD, MISSING_INPUT, "Secret nowhere"),
         (("Validator", "aurora-0"), {"weight": 0}, "spec.weight"),
+        (("Validator", "aurora-0"), {"identity": _MISSING_IDENTITY}, "spec.identity.secretRef"),
         (("Validator", "twin"), {"world": "aurora", "validatorId": "aurora-0"}, "runs without it"),
         (("MembershipKey", "aurora-0"), {"generation": 0}, "spec.generation"),
     ],
