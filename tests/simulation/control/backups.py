@@ -61,6 +61,7 @@ async def restore_from(user: User, rng: random.Random) -> None:
     await plane.wait(rng.choice([0, 1, 2]))
     if rng.random() < 0.5:
         await scale(user, rng)
+    plane.refusals = []  # a quota or a policy may keep a member from starting
     for _ in range(_START_STEPS):
         if not _absent_members(plane):
             break
