@@ -18,7 +18,7 @@ from agentworld_core.planning.topology import build_node_settings, plan_world
 from tests.unit.core.manifests.samples import world
 
 SECTIONS = [name for name in fields_of(NodeSettings) if name in fields_of(WorldSpec)]
-TEXTS = ("abc", "https://a.example", "24h", "2m", "9s", "1s", "9Gi", "90Gi", "/abc", "10.0.0.0/8")
+TEXTS = ("abc", "https://a.example", "24h", "2m", "9s", "1s", "9Gi", "90Gi", "/abc", "10.0.0.0/8", "03:00")
 # Fields that are valid only together with others in their section.
 REQUIRED_WITH = {"storage.pruneToBucket": {"objectStore": {"bucket": "worlds", "secretRef": {"name": "s3"}}}}
 # Fields that are valid only together with a sibling, by the end of their path.
