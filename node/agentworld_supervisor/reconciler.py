@@ -127,7 +127,7 @@ class WorldReconciler:
         self._last_backup_error = ""
         self._lacking = world_dir.lacking_nodes()
         self._known_problems: Sequence[Mapping[str, str]] = world_dir.known_problems()
-        self._stored_problems = self._known_problems
+        self._stored_problems: Sequence[Mapping[str, str]] = self._known_problems
 
     def initialize(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
         """Create the world's missing network identities, keys, node configurations and genesis, and return the genesis.

@@ -199,9 +199,13 @@ def _write_plan(
     world_dir.save_secrets(secrets, declared.world.spec.node_entries)
     world_dir.save_manifests([_without_restore_spec(manifest) for manifest in declared.manifests()])
     # A validator without a manifest is planned as leaving while it has a configuration. Each start sets the paths.
-    paths = {"data_folder": "data", "key_folder": "keys", "genesis_file": "genesis", "identity_file": "identity"}
     leaving = [build_node_config(plan.topology, node) for node in plan.members if node.leaving]
-    world_dir.save_node_configs(dataclasses.replace(config, **paths) for config in leaving)
+    world_dir.save_node_configs(
+        dataclasses.replace(
+            config, data_folder="data", key_folder="keys", genesis_file="genesis", identity_file="identity"
+        )
+        for config in leaving
+    )
     if plan.topology.party:
         world_dir.save_last_directory(plan.point.directory)
     if plan.rekey is not None:

@@ -60,7 +60,11 @@ def example_pods() -> dict[str, Pod]:
 def manual_pods() -> dict[str, Pod]:
     """Return the pods that the manual's commands apply."""
     pages = "".join(path.read_text(encoding="utf-8") for path in sorted((ROOT / "docs").rglob("*.md")))
-    documents = [text for text in re.findall(r"<<'?EOF'?\n(.*?)^ *EOF$", pages, re.S | re.M) if "containers:" in text]
+    documents = [
+        text
+        for text in re.findall(r"<<'?EOF'?\n(.*?)^ *EOF$", pages, re.DOTALL | re.MULTILINE)
+        if "containers:" in text
+    ]
     return dict(pods_in(yaml.safe_load(textwrap.dedent(text).replace("$IMAGE", "node:1")) for text in documents))
 
 

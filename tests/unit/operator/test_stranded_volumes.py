@@ -209,10 +209,10 @@ async def test_machine_and_claim_decide_if_probes_are_refused(
     harness.kube.merge("PersistentVolumeClaim", POD, {"status": {"phase": phase}})
     put = harness.kube.put
 
-    def admit(obj: Object) -> Object:
+    def admit(obj: Object, **options: Any) -> Object:
         if obj["metadata"]["name"] in (VOLUME_PROBE, ROOM_PROBE):
             raise KubernetesError("exceeded quota", status=403)
-        return put(obj)
+        return put(obj, **options)
 
     async def read_path(path: str) -> bytes:
         raise KubernetesError(f"GET {path}", status=status)
