@@ -108,10 +108,15 @@ class ModuleBuild:
         if is_deleting(pod):
             return build_pod.describe_deletion(pod, now_ms=self.context.now_ms())
         phase = phase_of(pod)
-        if phase == "Succeeded":
-            return await self._collect(pod)
-        if phase == "Failed" or self._is_overdue(pod):
-            return await self._record_failure(pod, build_pod.describe_failure(self.world, pod), retry=True)
+        try:
+            if phase == "Succeeded":
+                return await self._collect(pod)
+            if phase == "Failed" or self._is_overdue(pod):
+                return await self._record_failure(pod, build_pod.describe_failure(self.world, pod), retry=True)
+        except KubernetesError:
+            # The pod has the only copy of the result. Without it, the build would repeat while a policy refuses writes.
+            self.store.keep(name_of(pod))
+            raise
         self.store.keep(name_of(pod))
         return build_pod.describe_progress(self.world, pod)
 

@@ -30,6 +30,23 @@ async def test_each_new_value_builds_once(cluster: Cluster) -> None:
         assert (cluster.state(), cluster.builds) == ("Ready Active", builds), value
 
 
+@pytest.mark.parametrize(("phase", "state"), [("Succeeded", "Ready Active"), ("Failed", "BuildFailed")])
+async def test_a_build_is_not_repeated_while_its_result_cannot_be_stored(
+    cluster: Cluster, phase: str, state: str
+) -> None:
+    cluster.pod_status = {"phase": phase}
+    await cluster.once()
+    cluster.kube.admit = lambda _verb, kind, _name: "protected" if kind == "Secret" else ""
+    for _ in range(4):
+        await cluster.once()
+    assert "protected" in cluster.message
+
+    cluster.kube.admit = lambda *_: ""
+    await cluster.settle()
+    assert state in cluster.state()
+    assert (cluster.builds, cluster.objects("Pod")) == (1, [])
+
+
 async def test_a_request_outlasts_its_annotation(cluster: Cluster) -> None:
     await cluster.settle()
     reapply(cluster, "now")
