@@ -722,8 +722,10 @@ class _MembershipReconciler:
         stored = self._backend.signed().directory
         # A directory keeps a member's only key although it is revoked. If the plan has not changed, a new directory
         # would differ only in its time, and would discard the signatures of offline keys in every reconcile.
+        # The same holds if its draft is missing, which lasts for as long as a quota refuses to store that draft.
         if result.pending is None and stored is not None and collector.binds and _is_planned(stored, current, changes):
-            unchanged_result = result = replace(result, pending=collector.signed_since(stored, result.statements))
+            pending = collector.merge_known_signatures(stored, result.statements)
+            unchanged_result = result = replace(result, pending=pending)
         if changes is not None and result.pending is None and not announced and result.refused_directory is None:
             try:
                 proposed = collector.directory(

@@ -112,7 +112,7 @@ class SignatureCollector:
         draft = self.waiting(pending, revoked)
         if draft is not None and draft.file_name not in self._backend.unsigned():
             return None
-        return self._merge_known_signatures(pending, revoked)
+        return self.merge_known_signatures(pending, revoked)
 
     def revocation(self, unsigned: Revocation, wished_ms: int, revoked: Collection[str]) -> Revocation:
         """Sign a revocation with the backend's governance keys, and return it with all signatures collected so far.
@@ -125,7 +125,7 @@ class SignatureCollector:
         statement = sign(revoked=[*revoked, unsigned.key_id])
         if len(statement.signatures) < self._current.governance_threshold:
             statement = sign(revoked=revoked)
-        return self._merge_known_signatures(statement, revoked)
+        return self.merge_known_signatures(statement, revoked)
 
     def approved(self, _revoked: Collection[str]) -> list[Draft]:
         """Return the changes of members that others can complete, even if they cannot take effect in this epoch."""
@@ -152,7 +152,7 @@ class SignatureCollector:
         documents = [draft.document for draft in self._known_drafts]
         return [item for item in documents if isinstance(item, Revocation) and item.key_id == unsigned.key_id]
 
-    def _merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
+    def merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
         """Return the document with the signatures from all known drafts of it, if it still needs any."""
         draft = self.waiting(document, revoked)
         if draft is None:
