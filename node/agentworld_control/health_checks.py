@@ -505,6 +505,12 @@ def check_ready(observed: ObservedWorld, quorum: Iterable[Condition]) -> Iterato
         yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet, so clients cannot reach the world")
 
 
+def is_awaiting_admission(observed: ObservedWorld) -> bool:
+    """Return whether this is a party of a shared world whose membership directory does not list it."""
+    directory, party = observed.directory, observed.topology.party
+    return directory is not None and bool(party) and party not in members_by_party(directory)
+
+
 def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield a Progressing finding for each change of members, keys or nodes that is in progress.
 
@@ -525,11 +531,7 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
             f"these validators are leaving the membership directory, and will then be stopped: {listing(leaving)}",
         )
     joining = [node.name for node in observed.topology.members if observed.directory and not observed.is_member(node)]
-    if (
-        observed.directory
-        and observed.topology.party
-        and observed.topology.party not in members_by_party(observed.directory)
-    ):
+    if is_awaiting_admission(observed):
         message = (
             "this party follows the world, and will vote after the other parties have admitted it. Send its card to"
             " another party"
@@ -610,9 +612,10 @@ def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iter
         message = _joined(f"key {key_id} cannot be revoked: {error}" for key_id, error in plan.refused.items())
         yield false(kind, reasons.REVOCATION_REFUSED, message)
     if plan.replace_first:
-        message = (
-            f"these keys are replaced before they are revoked, to preserve the quorum: {listing(plan.replace_first)}"
-        )
+        cause = "to preserve the quorum"
+        if is_awaiting_admission(observed):
+            cause = "because this party can sign no revocation until it is admitted"
+        message = f"these keys are replaced before they are revoked, {cause}: {listing(plan.replace_first)}"
         yield false(kind, reasons.REPLACED_FIRST, message)
     refusals = sorted((key_id, item.node, str(item.error)) for key_id, item in observed.membership.refused_revocations)
     if refusals:

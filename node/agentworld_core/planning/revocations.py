@@ -119,6 +119,8 @@ def plan_revocations(
             refused[key_id] = problem
         elif key_id in governance_ids and key_id in own_key_ids and is_shared(directory):
             replace_first.append(key_id)  # A party needs its current governance key to sign for the next one.
+        elif is_shared(directory) and key_id not in trusted and governance_ids.isdisjoint(own_key_ids):
+            replace_first.append(key_id)  # A party can sign nothing until it is admitted, but needs a clean card.
         elif not request.forced and any(
             _breaks_quorum(item, revoked, key_id, present, is_uncertain=is_next_unknown) for item in directories
         ):

@@ -425,6 +425,17 @@ async def test_party_does_not_sign_an_upgrade_that_its_validator_lacks(monkeypat
     assert harness.nodes.board == []
 
 
+async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> None:
+    harness = await with_card()
+    await pin(harness, founded(*map(card, GOVERNANCE)))
+    leaked = own_card(harness).governance.key_id
+    harness.apply("MembershipKey", "aurora-governance", revoked=[{"keyId": leaked, "reason": "leaked"}])
+    await harness.settle()
+    assert own_card(harness).governance.key_id != leaked
+    assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
+    assert "until it is admitted" in world_message(harness, "RevocationsConverged")
+
+
 async def test_new_party_votes_once_its_card_is_admitted() -> None:
     harness = await with_card()
     await pin(harness, founded(*map(card, GOVERNANCE)))
