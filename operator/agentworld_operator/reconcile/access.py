@@ -499,7 +499,7 @@ async def _refresh_mounts(applier: Applier, world: World, revisions: Revisions, 
 
 async def _annotate(applier: Applier, pod: Object, value: str) -> None:
     try:
-        await applier.annotate(pod, {ACCESS_REVISION: value})
+        await applier.try_annotate(pod, {ACCESS_REVISION: value})
     except KubernetesError as error:
         if error.status != 404:
             raise

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from agentworld_core.manifests.resources import Metadata
@@ -199,10 +199,13 @@ class Applier:
         kind, name = live["kind"], name_of(live)
         return self._cache(kind, name, await self._kube.patch(kind, self._world.namespace, name, patch))
 
-    async def try_patch(self, live: Object, patch: Mapping[str, Any]) -> None:
-        """Apply a JSON merge patch. If the API server rejects it, add that to ``refused`` instead of raising."""
-        with self.noting_refusal(live):
-            await self.patch(live, patch)
+    async def try_patch(self, live: Object, patch: Mapping[str, Any]) -> bool:
+        """Apply a JSON merge patch. If the API server rejects it, add that to ``refused`` and return False."""
+        return await self._attempt(live, self.patch(live, patch))
+
+    async def try_annotate(self, live: Object, changes: Mapping[str, str]) -> bool:
+        """Set annotations. If the API server rejects that, add it to ``refused`` and return False."""
+        return await self._attempt(live, self.annotate(live, changes))
 
     async def delete(self, live: Object) -> None:
         """Delete an object, unless it is already being deleted."""
@@ -213,10 +216,9 @@ class Applier:
         log.info("delete %s %s/%s", kind, self._world.namespace, name)
         self.children.get(kind, {}).pop(name, None)
 
-    async def try_delete(self, live: Object) -> None:
-        """Delete an object. If the API server rejects that, add it to ``refused`` instead of raising."""
-        with self.noting_refusal(live):
-            await self.delete(live)
+    async def try_delete(self, live: Object) -> bool:
+        """Delete an object. If the API server rejects that, add it to ``refused`` and return False."""
+        return await self._attempt(live, self.delete(live))
 
     @contextlib.contextmanager
     def noting_refusal(self, live: Object) -> Iterator[None]:
@@ -227,6 +229,8 @@ class Applier:
         try:
             yield
         except KubernetesError as error:
+            if error.status == 404:
+                raise  # the object was deleted after it was read, so the reconcile must start again
             self._record_refusal(live["kind"], name_of(live), error)
 
     async def prune(self, kind: str, keep: Iterable[str]) -> None:
@@ -244,6 +248,13 @@ class Applier:
             version = current["metadata"].get("resourceVersion")
             patch = {"metadata": {"resourceVersion": version, "annotations": {key: None}}}
             await self._kube.patch(kind, namespace, name, patch)
+
+    async def _attempt(self, live: Object, write: Awaitable[object]) -> bool:
+        is_written = False
+        with self.noting_refusal(live):
+            await write
+            is_written = True
+        return is_written
 
     def _complete(self, desired: Object) -> Object:
         desired = with_owner(desired, self._world, retain=self._retain)

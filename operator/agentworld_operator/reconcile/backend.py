@@ -121,7 +121,8 @@ class KubernetesBackend:
             if live is None:
                 await self._applier.create(desired)
             else:
-                await self._applier.patch(live, {"metadata": _labels_and_annotations(desired), "data": desired["data"]})
+                patch = {"metadata": _labels_and_annotations(desired), "data": desired["data"]}
+                await self._applier.try_patch(live, patch)
             self._reload_key(key.name)
             return
         # If no generation was ever stored and the key comes from spec.secretRef, the user has yet to provide it.
@@ -202,8 +203,7 @@ class KubernetesBackend:
         newest = self.stored_keys[key].newest
         live = self._applier.get("Secret", newest.secret) if newest is not None else None
         if newest is not None and newest.progress != progress and live is not None:
-            with self._applier.noting_refusal(live):
-                await self._applier.annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
+            await self._applier.try_annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
             self._reload_key(key)
         if active_key_id and not self._validator_of_key[key]:
             self._active_governance_keys[key] = active_key_id
@@ -280,8 +280,9 @@ class KubernetesBackend:
             signer = await self._read_referenced_key(reference, f"Validator {validator.name} spec.identity.secretRef")
         else:
             desired = files.identity_secret(self._world, validator.name, generate())
-            if live is not None:
-                await self._applier.patch(live, {"metadata": _labels_and_annotations(desired)})
+            patch = {"metadata": _labels_and_annotations(desired)}
+            if live is not None and not await self._applier.try_patch(live, patch):
+                return
             stored = await self._applier.create(desired)
             if stored is None:
                 return

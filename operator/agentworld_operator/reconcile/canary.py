@@ -52,7 +52,7 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
     if existing is not None and is_deleting(existing):
         return f"will be replaced after the previous canary pod {canary.canary_name(node.name)} has terminated"
     if existing is not None:
-        await applier.delete(existing)
+        await applier.try_delete(existing)
         return _IN_PROGRESS
     claim = applier.get("PersistentVolumeClaim", claim_of(pod))
     # If the claim is being deleted, the next pod gets a new volume, which may be on any machine.
@@ -84,7 +84,7 @@ async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
             kept_names += canary.probe_names(name)
     for name, pod in scope.applier.owned("Pod").items():
         if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in kept_names:
-            await scope.applier.delete(pod)
+            await scope.applier.try_delete(pod)
 
 
 def _desired_pod(scope: WorldScope, node: NodePlan, pod: Object) -> Object:

@@ -83,7 +83,8 @@ async def delete_departed_validators(scope: WorldScope, membership: MembershipRe
     for name in orphans:
         pod = scope.applier.children["Pod"][name]
         if not membership.needs_node(annotation(pod, NODE_ID), is_running=True):
-            await scope.applier.delete(pod)
+            if not await scope.applier.try_delete(pod):
+                continue
             departed.append(name)
             if annotation(pod, NODE_ID) in membership.history.member_ids:
                 await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the membership directory")

@@ -64,7 +64,7 @@ async def ensure_followers(scope: WorldScope, config_revision: str) -> dict[str,
     await applier.prune("Deployment", [objects.follower_name(scope.world.name, kind) for kind in kinds])
     for kind in kinds:
         for pod in applier.pods_of(kind):
-            await applier.annotate(pod, {MOUNTS_REVISION: config_revision})
+            await applier.try_annotate(pod, {MOUNTS_REVISION: config_revision})
     return changes
 
 

@@ -18,6 +18,7 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.planning.member_changes import explain_missing_quorum
+from agentworld_core.planning.revocations import members_with_valid_key
 from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.services import services_without_address
 from agentworld_operator.reconcile.backend import key_id_in, keys_in
@@ -127,7 +128,7 @@ async def repair_identities(scope: WorldScope, nodes: NodeObservation) -> dict[s
     if directory is None:
         assert nodes.genesis is not None
         directory = nodes.genesis.directory
-    accepted_ids = _members_with_listed_identity(scope, nodes, directory)
+    accepted_ids = _accepted_members(scope, nodes, directory)
     errors: dict[str, InvalidField] = {}
     for name, node in scope.validators.items():
         member, stored_peer_id = find_member(directory, node.node_id), peer_ids.get(name)
@@ -169,21 +170,20 @@ async def _destroy_replaced_identities(scope: WorldScope, membership: Membership
             volumes = (scope.applier.get_owned("Pod", name) or {}).get("spec", {}).get("volumes", [])
             is_mounted = any(volume.get("secret", {}).get("secretName") == name_of(secret) for volume in volumes)
             is_replaced = name in backend.peer_ids and not is_mounted
-        if is_replaced:
-            with scope.applier.noting_refusal(secret):
-                await scope.applier.delete(secret)
-                if reference is None:
-                    del backend.peer_ids[name], backend.identities[name]
+        if is_replaced and await scope.applier.try_delete(secret) and reference is None:
+            del backend.peer_ids[name], backend.identities[name]
 
 
-def _members_with_listed_identity(scope: WorldScope, nodes: NodeObservation, directory: Directory) -> list[str]:
+def _accepted_members(scope: WorldScope, nodes: NodeObservation, directory: Directory) -> list[str]:
     """Return the ids of the members whose messages their peers accept, and that can therefore contribute to a quorum.
 
-    A local member counts if it uses the network identity (peer id) that the membership directory lists for it. A member
-    of another party counts if it can vote now.
+    A local member counts if it uses the network identity (peer id) that the membership directory lists for it, and has
+    a key there that is not revoked. A member of another party counts if it can vote now.
     """
     # A running node keeps the identity that it started with, even if its Secret has changed.
     by_name = {**scope.backend.peer_ids, **{name: status.peer_id for name, status in nodes.statuses.items()}}
     by_id = {node.node_id: by_name.get(node.name) for node in scope.topology.nodes}
     own_ids = [member.member_id for member in directory.members if by_id.get(member.member_id) == member.peer_id]
-    return [*own_ids, *nodes.present_elsewhere]
+    revoked_ids = {*nodes.membership.statements, *(key.key_id for key in directory.revoked)}
+    signer_ids = members_with_valid_key(directory, revoked_ids)
+    return [*(member_id for member_id in own_ids if member_id in signer_ids), *nodes.present_elsewhere]

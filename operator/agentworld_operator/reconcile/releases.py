@@ -65,7 +65,7 @@ async def check_releases(scope: WorldScope, nodes: NodeObservation, *, acting: b
     releases = {name: _find_unsupported_release(scope, nodes, pod, states[name]) for name, pod in pods.items()}
     if acting:
         for name, release in releases.items():
-            await scope.applier.annotate(pods[name], {UNSUPPORTED_RELEASE: release})
+            await scope.applier.try_annotate(pods[name], {UNSUPPORTED_RELEASE: release})
     if scope.world.spec.hibernated:
         return None
     if unsupported := {name: release for name, release in sorted(releases.items()) if release}:

@@ -171,12 +171,12 @@ class _Rollout:
         return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
 
     def _causes_of_outage(self, candidates: Sequence[RolloutNode]) -> list[RolloutNode]:
-        """Return the validators that run with a network identity which nobody accepts, if no validator can vote.
+        """Return the validators that run with a network identity which nobody accepts, if the world has no quorum.
 
         The others only wait for their votes, so a rollout that waited for the others would never end.
         """
         directory = self._membership.in_force
-        if any(node.votes for node in candidates):
+        if self._membership.has_quorum and any(node.votes for node in candidates):
             return []
         unheard = [*self._nodes.stale_pods]
         for name, status in self._nodes.statuses.items():
@@ -199,7 +199,9 @@ class _Rollout:
             return party_wait
         if self._only_image_changed(node.name) and not self._turns.resume(scope.qualified_name, now_ms=scope.now_ms):
             return RolloutStep(held=True, wait_reason=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
-        await scope.applier.delete(pod)
+        if not await scope.applier.try_delete(pod):
+            reason = f"{node.name} is not replaced, because the API server rejected {scope.applier.refused[-1]}"
+            return RolloutStep(wait_reason=reason, until_ms=scope.now_ms + RECHECK_MS)
         await delete_canaries(scope, keep=[name for name in self._outdated_pods if name != node.name])
         return None
 

@@ -117,7 +117,7 @@ async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
         " member has submitted the admission of its card)"
     )
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
-        await applier.delete(live)
+        await applier.try_delete(live)
     elif pod.reason:
         return f"{progress}, but has not succeeded: {pod.message}"
     elif pod.address:
@@ -138,4 +138,4 @@ async def delete_genesis_pod(scope: WorldScope) -> None:
     """Delete the pod that fetches the genesis, its NetworkPolicy and its ServiceAccount, if they exist."""
     for kind in ("Pod", "NetworkPolicy", "ServiceAccount"):
         if live := scope.applier.get_owned(kind, objects.genesis_pod(scope.world.name)):
-            await scope.applier.delete(live)
+            await scope.applier.try_delete(live)

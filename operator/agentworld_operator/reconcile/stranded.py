@@ -45,7 +45,7 @@ async def find_stranded_since_ms(scope: WorldScope, node: NodePlan, *, pod: Obje
     if machine is not None and accepts_pod(machine, pod):
         for probe_name in canary.probe_names(node.name):
             if obsolete := scope.applier.get_owned("Pod", probe_name):
-                await scope.applier.delete(obsolete)
+                await scope.applier.try_delete(obsolete)
         return None
     probe = await _ensure_probe(scope, node, pod=pod, keeps_volume=True, is_optional=machine is not None)
     if probe is None:
@@ -76,7 +76,7 @@ async def _ensure_probe(
     # The room probe does not expire, because it may wait for a new machine, and is acted on as soon as it has one.
     is_expired = keeps_volume and _is_scheduled(probe) and not 0 <= age_ms < PROBE_TTL_MS
     if is_expired or is_deleting(probe) or annotation(probe, canary.PROBED_POD) != uid_of(pod):
-        await applier.delete(probe)
+        await applier.try_delete(probe)
         return desired
     return probe
 

@@ -102,9 +102,8 @@ async def _reconcile_claim(
         if stranded_since_ms is not None and may_abandon:
             if scope.now_ms < stranded_since_ms + ABANDON_AFTER_MS:
                 recheck_ms = stranded_since_ms + ABANDON_AFTER_MS
-            elif await has_room_elsewhere(scope, node, pod=pod):
+            elif await has_room_elsewhere(scope, node, pod=pod) and await _delete_claim_and_pod(scope, node, claim):
                 # The validator starts on another machine with an empty volume, and votes again once it has caught up.
-                await _delete_pod_and_claim(scope, node, claim)
                 return VolumeResult(abandoned_claim=name_of(claim))
 
     growth = await _grow(scope, node, claim, status)
@@ -137,15 +136,19 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
         claim_class = claim["spec"].get("storageClassName", "")  # the user may have named the default class
     if claim_class == storage.storage_class_name and bytes_of(size or storage.size) == bytes_of(storage.size):
         return False
-    await _delete_pod_and_claim(scope, node, claim)
+    return await _delete_claim_and_pod(scope, node, claim)
+
+
+async def _delete_claim_and_pod(scope: WorldScope, node: NodePlan, claim: Object) -> bool:
+    """Delete a claim and the pod that waits for it, and return whether the claim was deleted.
+
+    The claim comes first. If a policy protects it, the pod would otherwise be deleted and created again without end.
+    """
+    if not await scope.applier.try_delete(claim):
+        return False
+    if pod := scope.applier.get_owned("Pod", node.name):
+        await scope.applier.try_delete(pod)
     return True
-
-
-async def _delete_pod_and_claim(scope: WorldScope, node: NodePlan, claim: Object) -> None:
-    pod = scope.applier.get_owned("Pod", node.name)
-    if pod is not None:
-        await scope.applier.delete(pod)
-    await scope.applier.delete(claim)
 
 
 async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:

@@ -281,7 +281,7 @@ def _requeue_seconds(
     # Neither does a pod that never terminates.
     due_ms += filter(None, map(termination_deadline_ms, scope.applier.children.get("Pod", {}).values()))
     due_ms += [time_ms for time_ms in facts.cluster.unsettled_followers.values() if time_ms is not None]
-    if acting and facts.reached < scope.recorded_height:
+    if acting and facts.reached < scope.recorded_height and not facts.cluster.refused:
         # The user has accepted a loss of blocks. Now that the status has the lower height, it can be recorded.
         due_ms.append(scope.now_ms + 1)
     upcoming_ms = [time_ms for time_ms in due_ms if time_ms > scope.now_ms]

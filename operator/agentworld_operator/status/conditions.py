@@ -6,6 +6,7 @@ their order matters. Degraded is the exception: its message lists all of its fin
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
@@ -41,6 +42,12 @@ def world_conditions(
     # An active rollout takes precedence over the other causes of Progressing, and a rollout that is held comes last.
     active_rollout = [finding for finding in rollout if finding.status == TRUE]
     findings = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *active_rollout]), *rollout]
+    if facts.unstopped_pods:
+        message = f"these pods have not stopped: {listing(facts.unstopped_pods)}; see the Degraded condition"
+        findings = [
+            dataclasses.replace(item, message=message) if item.reason == reasons.HIBERNATED else item
+            for item in findings
+        ]
     if facts.hibernation_advice:
         findings = _with_hibernation_advice(findings, facts.hibernation_advice)
     cluster_waits = _waits_for_cluster(facts, findings)

@@ -127,6 +127,11 @@ class WorldFacts(ObservedWorld):
                 return text
         return ""
 
+    @property
+    def unstopped_pods(self) -> tuple[str, ...]:
+        """The pods that a hibernated World still has while the API server refuses a write, such as their deletion."""
+        return tuple(self.cluster.live_pods) if self.topology.world.spec.hibernated and self.cluster.refused else ()
+
     def has_left(self, node: NodePlan) -> bool:
         """Return whether a validator that is leaving has left the membership directory, and its pod is gone."""
         has_pod = self.pod(node.name).exists or node.name in self.cluster.live_pods

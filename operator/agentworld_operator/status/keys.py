@@ -8,7 +8,7 @@ from typing import Any
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
 from agentworld_control.deadlines import advise_resuming, keep_deadline
-from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys
+from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys, is_awaiting_admission
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MAX_LISTED_GENERATIONS, MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
@@ -247,7 +247,20 @@ def _rotating_condition(
             reasons.INVALID_KEY,
             "the rotation is blocked because a key is lost; see the Degraded condition of the World",
         )
+    elif is_idle(step) and (secrets := _undestroyed_secrets(facts, key, generations)):
+        message = f"the old private key has not been destroyed, because {listing(secrets)} cannot be changed"
+        return true(kind, reasons.OBJECTS_REFUSED, f"{message}; see the Degraded condition of the World")
     return _describe_step(facts, key, step)
+
+
+def _undestroyed_secrets(facts: WorldFacts, key: MembershipKey, generations: StoredKeys) -> list[str]:
+    """Return the Secrets that still hold a private key which this reconcile has tried to destroy."""
+    doomed = facts.membership.plan.keys_to_destroy if facts.membership.plan and facts.cluster.refused else ()
+    return [
+        f"Secret {stored.secret}"
+        for stored in generations.usable
+        if stored.signer is not None and (key.name, stored.entry.key_id) in doomed
+    ]
 
 
 def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Condition:
@@ -284,11 +297,10 @@ def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: S
         return false(kind, reasons.REVOCATION_REFUSED, "; ".join(refused))
     waiting = [key_id for key_id in requested if key_id in plan.replace_first]
     if waiting:
-        return false(
-            kind,
-            reasons.REPLACED_FIRST,
-            "the key is being replaced before it is revoked, because the world would otherwise lose its quorum",
-        )
+        cause = "the world would otherwise lose its quorum"
+        if is_awaiting_admission(facts):
+            cause = "this party can sign no revocation until it is admitted"
+        return false(kind, reasons.REPLACED_FIRST, f"the key is being replaced before it is revoked, because {cause}")
     known = [key_id for key_id in requested if key_id not in unknown_ids]
     if unsigned := [key_id for key_id in known if not facts.membership.is_revoked(key_id)]:
         blocked = _why_blocked(facts)

@@ -88,7 +88,8 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
     is_member = facts.is_member(node)
     if node.leaving:
         return "Draining"
-    if facts.is_suspended(node):
+    # If a policy refuses the deletion of a suspended validator's pod, its node keeps running.
+    if facts.is_suspended(node) and not (pod.exists and facts.find_refusal(node.name)):
         return "Suspended"
     if pod.reason in _FAILED_REASONS or find_storage_fault(status):
         return "Failed"

@@ -180,7 +180,7 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
     if spec.paused:
         return "Paused"
     if spec.hibernated and not facts.topology.problems:
-        return "Hibernated"
+        return "Degraded" if facts.unstopped_pods else "Hibernated"
     if by_type[reasons.READY].reason in (reasons.INVALID_SPEC, reasons.INVALID_GENESIS):
         return "Invalid"
     if by_type[reasons.INITIALIZED].status != TRUE:
