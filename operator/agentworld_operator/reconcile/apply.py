@@ -250,11 +250,10 @@ class Applier:
             await self._kube.patch(kind, namespace, name, patch)
 
     async def _attempt(self, live: Object, write: Awaitable[object]) -> bool:
-        is_written = False
+        known_refusals = len(self.refused)
         with self.noting_refusal(live):
             await write
-            is_written = True
-        return is_written
+        return len(self.refused) == known_refusals
 
     def _complete(self, desired: Object) -> Object:
         desired = with_owner(desired, self._world, retain=self._retain)
