@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.topology import FOLLOWERS, NodePlan, remote_peer_entries
+from agentworld_core.planning.topology import FOLLOWERS, VALIDATOR_LABEL, NodePlan, remote_peer_entries
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.gateway_budget import budget_deadlines_ms, gateway_budget
@@ -51,6 +51,7 @@ from agentworld_operator.resources.objects import (
     Object,
     annotation,
     digest_of,
+    label,
     name_of,
 )
 
@@ -87,12 +88,13 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     # After the user has accepted a loss of blocks, record the lower height only once the status has it too. Recording
     # it lets the nodes commit again. If the operator were killed before the status write, its successor would find the
     # old height there and report the blocks as lost again.
+    is_height_recorded = True
     if nodes.reached >= min(scope.recorded_height, scope.status_height):
-        await _record_reached_height(scope, nodes)
+        is_height_recorded = await _record_reached_height(scope, nodes)
     await _record_restart_requests(scope)
     agent_seeds = await ensure_agent_seeds(scope)
     await _ensure_shared_objects(scope, nodes, sinks, agent_seeds=agent_seeds.seeds)
-    result = await _ensure_nodes(scope, nodes)
+    result = await _ensure_nodes(scope, nodes, is_height_recorded=is_height_recorded)
     await record_instance(scope)  # on the new volume claims
     departed = await delete_departed_validators(scope, nodes.membership)
     await clear_force_annotations(scope, nodes, departed)
@@ -101,12 +103,12 @@ async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sin
     return dataclasses.replace(result, agent_seed_problems=agent_seeds.problems, route_problems=route_problems)
 
 
-async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> None:
+async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> bool:
     """Record the height that the world has reached in an annotation on the genesis ConfigMap.
 
     Validators that start with an empty volume need this height, so that they do not vote on blocks that already exist.
     It is raised only when a validator's pod is about to be created or a follower is cut off, and not for every block or
-    for every failed attempt.
+    for every failed attempt. Return False if the API server refuses the annotation.
     """
     pods, awaiting_pod = scope.applier.owned("Pod"), scope.context.awaiting_pod
     without_pod = [
@@ -117,12 +119,27 @@ async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> N
     height, recorded = nodes.reached, scope.recorded_height
     is_left_behind = is_follower_left_behind(nodes.statuses.values(), reached=height, recorded=recorded)
     is_due = not recorded or height < recorded or has_new_start or is_left_behind
-    if scope.genesis_config_map and height and is_due:
-        with scope.applier.noting_refusal(scope.genesis_config_map):
-            await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
-    # This follows the write. If the reconcile ends there, the next one must still see the start as new.
+    config_map, changes = scope.genesis_config_map, {REACHED_HEIGHT: str(height)}
+    if config_map and height and is_due and not await scope.applier.try_annotate(config_map, changes):
+        return False
+    # This follows the write. If that fails, the next reconcile must still see the start as new.
     awaiting_pod.clear()
     awaiting_pod.update(missing)
+    return True
+
+
+def _would_start_blind(scope: WorldScope, node: NodePlan, *, is_height_recorded: bool) -> bool:
+    """Return whether a validator needs a new volume while a refused write keeps the reached height from its settings.
+
+    The node would take its empty ledger for the whole history, and could commit other blocks at the same heights.
+    """
+    applier = scope.applier
+    if not applier.refused:
+        return False
+    if any(label(claim, VALIDATOR_LABEL) == node.name for claim in applier.owned("PersistentVolumeClaim").values()):
+        return False
+    settings = files.read_settings(applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
+    return not is_height_recorded or settings.reached < scope.recorded_height
 
 
 async def _record_restart_requests(scope: WorldScope) -> None:
@@ -274,7 +291,7 @@ async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: lis
         await post_world_event(scope, reasons.LEASE_MADE_AGAIN, message, kind=WARNING)
 
 
-async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadResult:
+async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation, *, is_height_recorded: bool) -> WorkloadResult:
     """Reconcile the volume and pod of each validator, and then the Deployments of the gateways and observers."""
     config = (scope.applier.get("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
     # Hash the version of the Secret instead of its content. Anyone who can read a pod could brute-force that hash.
@@ -287,6 +304,8 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadRe
         if _should_run(scope, nodes, node):
             others = [status for other, status in nodes.statuses.items() if other != name]
             others_have_all = nodes.can_continue_with(others)
+            if not others_have_all and _would_start_blind(scope, node, is_height_recorded=is_height_recorded):
+                continue
             volumes[name] = await ensure_volume(scope, node, nodes.statuses.get(name), others_have_all=others_have_all)
             if await _ensure_pod(scope, node, claim=volumes[name].claim, shared_revision=shared_revision):
                 outdated.append(name)
@@ -347,7 +366,7 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
     # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.
-    await applier.annotate(pod, revision if force is None else {**revision, FORCE_REMOVE: force})
+    await applier.try_annotate(pod, revision if force is None else {**revision, FORCE_REMOVE: force})
     return is_outdated
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.plan.files import read_settings
 from tests.unit.operator import test_offline_governance as offline
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness, running
@@ -113,6 +114,32 @@ async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
+@pytest.mark.parametrize("config_map", ["aurora-genesis", "aurora-config"])
+@pytest.mark.parametrize("loses_volume", [False, True])
+async def test_the_only_validator_gets_no_empty_volume_until_it_can_know_the_reached_height(
+    config_map: str, loses_volume: bool
+) -> None:
+    harness = await running(1)
+    assert config_map in harness.kube.names("ConfigMap")
+    for _ in range(2):  # the first height is recorded at once
+        harness.nodes.commit(50)
+        await keep_trying(harness)
+    height = harness.nodes.height
+    refuse(harness, "ConfigMap", "update", name=config_map)
+    harness.kube.remove("Pod", "aurora-0")
+    if loses_volume:
+        harness.kube.remove("PersistentVolumeClaim", "aurora-0")
+    for _ in range(2):
+        await harness.once()
+        assert ("aurora-0" in harness.kube.names("Pod")) is not loses_volume
+    if loses_volume:
+        assert f"rejected ConfigMap {config_map}" in harness.message("World", "aurora", "Degraded")
+        refuse(harness, "ConfigMap")
+        await harness.once()
+        assert "aurora-0" in harness.kube.names("Pod")
+        assert read_settings(harness.kube.read("ConfigMap", "aurora-config")).reached == height
+
+
 async def test_a_rotation_is_unfinished_while_the_old_private_key_cannot_be_destroyed() -> None:
     harness = await running(1)
     refuse(harness, "Secret", "update", name="aurora-0-g1")
@@ -144,7 +171,7 @@ async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("verb", "condition"), [("delete", "Progressing")])
+@pytest.mark.parametrize(("verb", "condition"), [("update", "Degraded"), ("delete", "Progressing")])
 async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb: str, condition: str) -> None:
     harness = await running(4)
     refuse(harness, "Pod", verb)
