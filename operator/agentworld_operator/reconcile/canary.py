@@ -76,6 +76,11 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
     return f"{_NO_ROOM}: {refusal}" if needed else ""
 
 
+def is_rejection(wait: str) -> bool:
+    """Return whether a result of ``run_canary`` says that the API server has rejected the canary."""
+    return wait.startswith(_REFUSED)
+
+
 async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
     """Delete all canary pods, except the ones of the validators in ``keep`` and the probes of unschedulable pods."""
     kept_names = [canary.canary_name(name) for name in keep]

@@ -27,9 +27,10 @@ from agentworld_operator.plan.observation import ClusterObservation, NodeObserva
 from agentworld_operator.plan.pod_state import claim_of, is_rolling, is_status_current, phase_of, read_pod_state
 from agentworld_operator.plan.pods import template_hash
 from agentworld_operator.plan.requested import has_only_former_defaults
-from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
+from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, is_rejection, run_canary
 from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange
+from agentworld_operator.reconcile.last_run import forget_failure, record_failure
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.workloads import WorkloadResult
 from agentworld_operator.resources import objects
@@ -101,6 +102,8 @@ class _Rollout:
     async def advance(self) -> RolloutResult:
         scope = self._scope
         step = self._plan_step()
+        if self._outdated_pods and self._does_update_fail():
+            await self._record_failure()
         is_in_progress = step is not None and not step.held
         await delete_canaries(scope, keep=self._outdated_pods if is_in_progress else ())
         if step is not None and step.replace and (pod := scope.applier.get_owned("Pod", step.replace)):
@@ -193,13 +196,15 @@ class _Rollout:
         scope, status = self._scope, self._nodes.statuses.get(node.name)
         data_format = status.data_format if status is not None else 0
         canary_wait = await run_canary(scope, node, pod, needed=self._quorum_needs(node), data_format=data_format)
+        if is_rejection(canary_wait):
+            await self._record_failure()
         if canary_wait:
             return RolloutStep(wait_reason=f"{node.name} {canary_wait}", until_ms=scope.now_ms + RECHECK_MS)
         if party_wait := self._wait_for_other_parties(node):
             return party_wait
         if self._only_image_changed(node.name) and not self._turns.resume(scope.qualified_name, now_ms=scope.now_ms):
             return RolloutStep(held=True, wait_reason=self._describe_turns(), until_ms=scope.now_ms + TURN_RECHECK_MS)
-        if not await scope.applier.try_delete(pod):
+        if not await forget_failure(scope, node) or not await scope.applier.try_delete(pod):
             reason = f"{node.name} is not replaced, because the API server rejected {scope.applier.refused[-1]}"
             return RolloutStep(wait_reason=reason, until_ms=scope.now_ms + RECHECK_MS)
         await delete_canaries(scope, keep=[name for name in self._outdated_pods if name != node.name])
@@ -216,6 +221,24 @@ class _Rollout:
             return None
         present = [*self._nodes.present_elsewhere, *(own.node_id for own in self._validators if self._can_vote(own))]
         return wait_for_other_parties(directory, node.node_id, present=present, now_ms=self._scope.now_ms)
+
+    # Updates that fail
+
+    def _does_update_fail(self) -> bool:
+        """Return whether a canary fails, or one of the steps that come before it: a follower, or another World."""
+        scope, turns = self._scope, self._turns
+        if any(explain_canary_failure(scope, node, self._nodes.statuses.get(node.name)) for node in self._validators):
+            return True
+        if any(pod.is_own_failure for pod in self._cluster.followers.values()):
+            return True
+        ahead = [] if turns.has(scope.qualified_name) else turns.ahead_of(scope.qualified_name, now_ms=scope.now_ms)
+        is_behind_stuck = any(turns.is_stuck(world, now_ms=scope.now_ms) for world in ahead)
+        return is_behind_stuck and any(map(self._only_image_changed, self._outdated_pods))
+
+    async def _record_failure(self) -> None:
+        for node in self._validators:
+            if node.name in self._outdated_pods:
+                await record_failure(self._scope, node)
 
     # Followers
 

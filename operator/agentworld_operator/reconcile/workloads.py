@@ -40,6 +40,7 @@ from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.followers import TemplateChange, ensure_followers
 from agentworld_operator.reconcile.instance import build_place, record_instance
 from agentworld_operator.reconcile.key_backup import build_key_backup
+from agentworld_operator.reconcile.last_run import fallback_pod, forget_failure, record_last_run
 from agentworld_operator.reconcile.routes import ensure_routes
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.volumes import ensure_volume
@@ -309,8 +310,10 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation, *, is_height_
             volumes[name] = await ensure_volume(scope, node, nodes.statuses.get(name), others_have_all=others_have_all)
             if await _ensure_pod(scope, node, claim=volumes[name].claim, shared_revision=shared_revision):
                 outdated.append(name)
-        elif pod := scope.applier.get_owned("Pod", name):
-            await scope.applier.try_delete(pod)
+        else:
+            await forget_failure(scope, node)
+            if pod := scope.applier.get_owned("Pod", name):
+                await scope.applier.try_delete(pod)
     template_changes = await ensure_followers(scope, digest_of(config))
     for name, volume in volumes.items():
         if volume.abandoned_claim:
@@ -336,7 +339,7 @@ async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation, *, is_height_
 
 
 async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_revision: str) -> bool:
-    """Create a validator's pod if it is missing. Return whether an existing pod is outdated and needs a rollout.
+    """Create a validator's pod if it is missing. Return whether the pod is outdated and needs a rollout.
 
     A pod that has ended, or is outdated and does not run, has nothing to lose, so it is deleted without a rollout.
     ``claim`` is empty if there is no volume to mount yet. ``shared_revision`` is a hash of the files that all nodes
@@ -352,17 +355,26 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared_r
         if not key_revision:
             # The key is lost. Start the node without one, so that it can report which keys the world trusts.
             await applier.create(files.key_dir_secret(scope.world.metadata, node.name, {}, ""))
+        if former := fallback_pod(scope, node, claim=claim):
+            former["metadata"]["annotations"] |= revision
+            if await applier.create(former) is not None:
+                return annotation(former, TEMPLATE_HASH) != template_hash(topology, node, image)
         desired = validator_pod(topology, node, image, claim=claim)
         desired["metadata"]["annotations"] |= revision
-        await applier.create(desired)
+        if await applier.create(desired) is not None:
+            await forget_failure(scope, node)
         return False
     is_outdated = annotation(pod, TEMPLATE_HASH) != template_hash(topology, node, image)
     # The pod's claim may have been abandoned, and the new claim may have another name.
     has_volume = applier.get("PersistentVolumeClaim", claim_of(pod)) is not None
     cannot_start = not has_volume or lacks_pull_secret(pod, scope.world, image)
     if _is_dead_end(pod, outdated=is_outdated or cannot_start, now_ms=scope.now_ms):
-        await applier.try_delete(pod)
+        # An evicted pod may return as it was. One that fails to run must not.
+        if read_pod_state(node.name, pod).finished or await forget_failure(scope, node):
+            await applier.try_delete(pod)
         return False
+    if not is_outdated:
+        await record_last_run(scope, node, pod)
     # Copy this annotation to the pod, so that it still forces the removal after the Validator has been deleted.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
     # The kubelet refreshes mounted files immediately when the pod changes, but otherwise only after about a minute.
