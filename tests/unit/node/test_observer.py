@@ -106,7 +106,7 @@ class TestStandaloneObserver:
                 assert (await client.status())["head"] == again.head
                 assert await client.audit(), "there is no internal port, so the token covers every route"
             async with GatewayClient(observer.url.partition("/#")[0]) as stranger:
-                with pytest.raises(AgentWorldError, match="The token is in the link that `agentworld observe`"):
+                with pytest.raises(AgentWorldError, match="the link that `show` or `observe` has printed"):
                     await stranger.status()
 
     @pytest.mark.slow

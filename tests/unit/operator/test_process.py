@@ -184,6 +184,8 @@ async def test_probes_and_metrics_reflect_the_controller_state(
         "queue_depth",
         "queue_age_seconds",
         "deaf_watches",
+        "restarts",
+        "termination_timestamp_seconds",
     )
     counters = (
         "events_total",
