@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
+from agentworld_core.manifests.member_specs import ValidatorSpec
+from agentworld_core.manifests.pod_template import FollowerTemplate, ValidatorTemplate
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_supervisor.manifests import read_manifests
 from tests.archives import extract
@@ -29,6 +31,14 @@ RETIRED = (
     "Validator.status.lease",
 )
 """Fields that never had an effect. Stored resources hold them, although the CRDs do not."""
+
+FILLED_IN_BY_THE_OPERATOR = {
+    "World.spec.validators.template.resources": ValidatorTemplate().resources,
+    "World.spec.gateway.template.resources": FollowerTemplate().resources,
+    "World.spec.observers.template.resources": FollowerTemplate().resources,
+    "Validator.spec.resources": ValidatorSpec(world="aurora").resources,
+}
+"""Defaults that the CRDs lack, because the chart may replace them. They must still be the released ones."""
 
 SMALLER = ("minimum", "minLength", "minItems", "minProperties")
 LARGER = ("maximum", "maxLength", "maxItems", "maxProperties")
@@ -108,6 +118,8 @@ def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str
     for name in sorted(new.get("properties", {}).keys() - old.get("properties", {}).keys()):
         if "default" in new["properties"][name]:
             yield f"{place}.{name}: an API server fills it in, and the released operator rejects it (NoServerDefault)"
+    if place in FILLED_IN_BY_THE_OPERATOR:
+        new = {"default": FILLED_IN_BY_THE_OPERATOR[place], **new}
     if isinstance(new.get("default"), dict):  # new fields inside a default do not affect an old manifest
         known = {name: value for name, value in new["default"].items() if name in old.get("properties", {})}
         new = {**new, "default": known}
