@@ -123,7 +123,7 @@ def headline(state: WorldState) -> str:
     parts = [
         f"height {state.height}",
         f"party of {state.world_id}" if state.party else f"leader {state.writer or '-'} (term {state.term})",
-        f"validators {state.voting}/{state.members}",
+        f"validators {'?' if state.voting is None else state.voting}/{state.members}",
         f"epoch {state.epoch}" + (f" ({state.pending_epoch} pending)" if state.pending_epoch else ""),
         f"state root {state.state_root or '-'}",
     ]
@@ -139,7 +139,8 @@ def world_table(state: WorldState) -> Text:
             node.kind,
             Text(node.phase, style=_STYLES.get(node.phase, "")),
             # A node that has reported its status has an epoch. Otherwise, 0 is only a placeholder.
-            *((node.height, node.lag) if node.epoch or node.height else (None, None)),
+            node.height if node.epoch or node.height else None,
+            node.lag if (node.epoch or node.height) and node.phase != "Unknown" else None,
             node.epoch or None,
             "leader" if node.node_id == state.writer and not state.party else "",
             node.restarts,

@@ -221,7 +221,8 @@ class WorldState:
     term: int = 0
     epoch: int = 0
     pending_epoch: int = 0
-    voting: int = 0
+    voting: int | None = 0
+    """None while the operator does not poll the nodes."""
     members: int = 0
     tolerates: int = 0
     nodes: tuple[NodeState, ...] = ()

@@ -61,6 +61,7 @@ def build_world_state(
     party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
     ready = len(voting) if operator_warning else counts.get("ready") or 0
     present, _, total = counts.get("votes", f"{ready}/{counts.get('desired') or 0}").partition("/")
+    is_polled = not counts.get("summary", "").startswith("?")
     return WorldState(
         party=party,
         others=tuple(_party_state(row) for row in status.get("parties") or () if row["name"] != party),
@@ -76,7 +77,7 @@ def build_world_state(
         writer="" if operator_warning and leader.get("holder") not in voting else leader.get("holder", ""),
         term=leader.get("term") or 0,
         epoch=(status.get("directory") or {}).get("epoch") or 0,
-        voting=int(present),
+        voting=int(present) if is_polled else None,
         members=int(total),
         tolerates=counts.get("tolerates") or 0,
         nodes=(
@@ -146,8 +147,8 @@ def _validator_state(validator: Mapping[str, Any], pod: Mapping[str, Any] | None
         height=(status.get("head") or {}).get("height") or 0,
         lag=status.get("lag") or 0,
         epoch=status.get("directoryEpoch") or 0,
-        restarts=0 if pod is None else _restart_count(pod),
-        message=message,
+        restarts=_restart_count(pod or {}),
+        message="; ".join(filter(None, (message, _describe_last_restart(pod or {})))),
         engine=status.get("engine", ""),
     )
 
@@ -157,7 +158,8 @@ def _follower_state(pod: Mapping[str, Any]) -> NodeState:
     name = str(pod["metadata"]["name"])
     kind = str(pod["metadata"]["labels"].get("app.kubernetes.io/component"))
     phase = "Serving" if has_pod_condition(pod, "Ready") else "Starting"
-    return NodeState(name=name, node_id=name, kind=kind, phase=phase, restarts=_restart_count(pod))
+    restarts, message = _restart_count(pod), _describe_last_restart(pod)
+    return NodeState(name=name, node_id=name, kind=kind, phase=phase, restarts=restarts, message=message)
 
 
 def _key_state(key: Mapping[str, Any]) -> MembershipKeyState:
@@ -210,7 +212,20 @@ def is_pod_running(pod: Mapping[str, Any]) -> bool:
     return bool((pod.get("status") or {}).get("phase") == "Running")
 
 
-def _restart_count(pod: Mapping[str, Any]) -> int:
-    """Return the number of restarts of a pod's node, without those of injected sidecars."""
+def _node_container(pod: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the status of the container that runs a pod's node. The others are injected sidecars."""
     containers = (pod.get("status") or {}).get("containerStatuses") or ()
-    return sum(int(row.get("restartCount") or 0) for row in containers if row.get("name") == "node")
+    return next((row for row in containers if row.get("name") == "node"), {})
+
+
+def _restart_count(pod: Mapping[str, Any]) -> int:
+    return int(_node_container(pod).get("restartCount") or 0)
+
+
+def _describe_last_restart(pod: Mapping[str, Any]) -> str:
+    """Return when and why a pod's node last ended, or an empty string if it has not."""
+    ending = (_node_container(pod).get("lastState") or {}).get("terminated")
+    if not ending:
+        return ""
+    time = f" at {ending['finishedAt']}" if ending.get("finishedAt") else ""
+    return f"last restart{time}: {ending.get('reason') or 'Unknown'}, exit code {ending.get('exitCode')}"

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from agentworld_cli.kubectl.status import build_world_state
 from agentworld_core.manifests.statuses import MAX_TERMINATIONS
 from agentworld_operator.errors import KubernetesError
 from agentworld_util.clock import timestamp
@@ -166,3 +167,16 @@ async def test_new_operator_exports_the_restarts_and_the_time_of_a_kill() -> Non
     assert (restarts.labels, restarts.value) == ({"world": "default/aurora"}, 3)
     assert kill.labels == {"world": "default/aurora", "world_pod": "aurora-1", "reason": "OutOfMemory"}
     assert kill.value == killed_ms / 1000
+
+
+@pytest.mark.parametrize("pod", ["aurora-0", "aurora-gateway-0"])
+@pytest.mark.parametrize(
+    ("ending", "cause"), [({}, "OOMKilled, exit code 137"), ({"reason": "Error", "exitCode": 1}, "Error, exit code 1")]
+)
+async def test_plugin_shows_the_cause_of_the_last_restart(pod: str, ending: dict[str, Any], cause: str) -> None:
+    harness = await running(1)
+    harness.kube.merge("Pod", pod, {"status": restarted(harness.now_ms, **ending)})
+    pods = [harness.kube.read("Pod", name) for name in harness.kube.names("Pod")]
+    state = build_world_state(harness.kube.read("World", "aurora"), [harness.kube.read("Validator", "aurora-0")], pods)
+    remarks = {node.name: node.message for node in state.nodes if node.message}
+    assert remarks == {pod: f"last restart at {timestamp(harness.now_ms)}: {cause}"}
