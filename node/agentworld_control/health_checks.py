@@ -153,7 +153,10 @@ def find_faults(observed: ObservedWorld, before: StoredConditions) -> Iterator[t
     if not _is_being_restored(observed, before) and (lost := _describe_lost_blocks(observed)):
         yield reasons.BLOCKS_LOST, lost
     yield from _find_storage_faults(observed)
-    problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]
+    problems = [
+        str(problem) if str(problem).startswith(f"{name} ") else f"{name}: {problem}"
+        for name, problem in sorted(observed.wrong_keys.items())
+    ]
     problems += [
         f"{name}: {problem}" for name, item in sorted(observed.statuses.items()) for problem in item.key_problems
     ]

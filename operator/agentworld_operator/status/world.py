@@ -103,7 +103,8 @@ def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) ->
     stalled = kstatus_conditions(stalled=ready)
     if stored["kind"] == "World":
         unobserved = mark_unobserved(conditions_of(stored), reason)
-        changed = [ready, true(reasons.DEGRADED, reason, message), *stalled, *unobserved]
+        ineffective = false(reasons.FIELDS_EFFECTIVE, reason, message)
+        changed = [ready, true(reasons.DEGRADED, reason, message), ineffective, *stalled, *unobserved]
         status = {**_with_conditions(stored, changed, now_ms=now_ms), "phase": "Invalid"}
         if "storage" in status:
             status["storage"] = _without_former_bucket(status["storage"], _bucket_location(stored))
@@ -165,6 +166,8 @@ def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms:
 def _without_counts(stored: Object) -> dict[str, Any]:
     """Return a stored status without the fields that are true only while the operator polls the nodes."""
     status = {field: value for field, value in (stored.get("status") or {}).items() if field != "lag"}
+    if status.get("deadLetters") == 0:  # any other number is a known problem
+        del status["deadLetters"]
     for section, fields in _POLLED_FIELDS.items():
         if section in status:
             status[section] = {field: value for field, value in status[section].items() if field not in fields}

@@ -40,6 +40,8 @@ def check_mistakes(oracles: Oracles, plane: SimulatedCluster) -> None:
 
 def is_refusing(plane: SimulatedCluster) -> bool:
     """Return whether the status says that the World runs without one of its edits."""
+    if plane.condition(WORLD, "Ready").get("reason") == "InvalidSpec":
+        return False  # it has no last valid manifests to run from
     return plane.condition(WORLD, "FieldsEffective").get("reason") in ("InvalidSpec", "ReferenceUnusable")
 
 

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_cli.kubectl.status import build_world_state
+from agentworld_cli.world_view import world_table
 from agentworld_control.proposals.status import Blocked
 from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.last_valid import MANIFESTS_ENTRY
@@ -214,9 +216,39 @@ async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause: str)
         await report_failure(harness.context, "default", "aurora", "a bug")
     assert harness.world["validators"]["summary"] == "?/1"
     assert not {"ready", "inSync", "holder"} & {*harness.world["validators"], *harness.world["sequencer"]}
+    assert "deadLetters" not in harness.world
     harness.apply(*WORLD, backup=None)
     await harness.settle()
     assert (harness.world["validators"]["summary"], harness.events("LeaderChanged")) == ("1/1", leader_events)
+
+
+@pytest.mark.parametrize("operator_warning", ["", "no operator is running"])
+async def test_plugin_shows_no_count_and_no_lag_of_a_world_that_is_not_polled(operator_warning: str) -> None:
+    harness = await running(1)
+    await report_failure(harness.context, "default", "aurora", "a bug")
+    members, pods = ([harness.kube.read(kind, "aurora-0")] for kind in ("Validator", "Pod"))
+    state = build_world_state(harness.kube.read(*WORLD), members, pods, operator_warning=operator_warning)
+    title, _, row = world_table(state).plain.splitlines()[:3]
+    assert "validators ?/1" in title
+    assert row.split()[:5] == ["aurora-0", "validator", "Unknown", "0", "-"]
+
+
+async def test_invalid_world_without_a_record_does_not_claim_that_its_fields_are_effective() -> None:
+    harness = await running(1)
+    harness.lose_last_valid()
+    harness.apply(*WORLD, **TYPO)
+    await harness.settle()
+    assert harness.condition(*WORLD, "FieldsEffective") == ("False", "InvalidSpec")
+    harness.apply(*WORLD, backup=None)
+    await harness.settle()
+    assert (harness.condition(*WORLD, "FieldsEffective")[0], len(harness.events("InvalidSpec"))) == ("True", 1)
+
+
+async def test_missing_secret_of_a_key_stops_no_repair_and_names_the_key_once() -> None:
+    harness = await running(1)
+    harness.apply("MembershipKey", "aurora-0", secretRef={"name": "nowhere"}, generation=2)
+    await assert_pod_returns(harness)
+    assert harness.message(*WORLD, "Degraded").startswith("MembershipKey aurora-0 spec.secretRef: refers to a Secret")
 
 
 async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated() -> None:
