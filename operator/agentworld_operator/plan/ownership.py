@@ -24,6 +24,8 @@ EDITABLE_FIELDS = {
 
 _CLIENT_SIDE_TOOLS = ("kubectl-client-side-apply", "argocd-controller", "helm", "helm-controller")
 """The managers that apply a manifest by sending a patch, so that their operation is Update."""
+_TOOL_MARKS = ("f:meta.helm.sh/release-name", "f:argocd.argoproj.io/tracking-id")
+"""The annotations that identify such a manager under another name. A program that embeds Helm uses its own."""
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 _Path = tuple[str, ...]
@@ -92,8 +94,14 @@ def _to_release(resource: Mapping[str, Any], entry: Object) -> Sequence[str]:
 
 
 def _is_manifest(entry: Object) -> bool:
-    manager = entry.get("manager")
-    return manager != MANAGER and (entry.get("operation") == "Apply" or manager in _CLIENT_SIDE_TOOLS)
+    manager = entry.get("manager") or ""
+    if manager == MANAGER:
+        return False
+    if entry.get("operation") == "Apply" or manager in _CLIENT_SIDE_TOOLS:
+        return True
+    # A user sets these annotations with kubectl to let a tool adopt the resource.
+    annotations = _value_at(entry, ("fieldsV1", "f:metadata", "f:annotations")) or {}
+    return not manager.startswith("kubectl") and any(mark in annotations for mark in _TOOL_MARKS)
 
 
 def _spec_fields(entry: Object) -> Mapping[str, Any]:

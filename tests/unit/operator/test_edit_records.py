@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.cache.changes import relevant_part
 from agentworld_operator.cache.objects import pack, unpack
 from agentworld_operator.plan.edits import read_records
-from agentworld_operator.plan.ownership import release_patch
+from agentworld_operator.plan.ownership import release_patch, without_applied
 from agentworld_operator.resources.objects import MANAGER, data_of, to_base64
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.fake_kube import Object
@@ -53,6 +54,19 @@ async def test_only_a_tool_that_applies_manifests_leaves_no_record(key: Any, spe
     patch(harness, key, spec, manager)
     await harness.once()
     assert recorded(harness, key) == (spec if manager == "kubectl-edit" else None)
+
+
+@pytest.mark.parametrize("mark", ["meta.helm.sh/release-name", "argocd.argoproj.io/tracking-id"])
+@pytest.mark.parametrize("manager", ["terraform-provider-helm_v2.12.1_x5", "fleetagent", "kubectl-edit"])
+def test_a_tool_of_any_name_is_known_by_the_annotation_that_it_manages(manager: str, mark: str) -> None:
+    spec = {"suspend": True, "weight": 2}
+    resource = manifest("Validator", "aurora-0", spec, labels={IMPLIED_LABEL: "true"}, annotations={mark: "worlds"})
+    marked = {"f:metadata": {"f:annotations": {f"f:{mark}": {}}}, "f:spec": {"f:suspend": {}}}
+    resource["metadata"]["managedFields"] = [
+        {"manager": manager, "operation": "Update", "fieldsV1": marked},
+        {"manager": "kubectl-patch", "operation": "Update", "fieldsV1": {"f:spec": {"f:weight": {}}}},
+    ]
+    assert without_applied(spec, unpack(pack(resource))) == (spec if manager == "kubectl-edit" else {"weight": 2})
 
 
 @pytest.mark.parametrize("is_server_side", [True, False])
