@@ -149,7 +149,7 @@ class RotationSpec:
                 "must be at least twice the overlap",
                 field="interval",
                 value=format_duration(self.interval_ms),
-                remedy=f"use at least {format_duration(2 * self.overlap_ms)}, or shorten rotation.overlap",
+                remedy=f"use at least {format_duration(2 * self.overlap_ms)}, or set a shorter overlap beside it",
             )
 
 
