@@ -198,12 +198,15 @@ def _escalate_to_degraded(world: ObservedWorld, findings: Sequence[Condition]) -
     return [true(reasons.DEGRADED, reason, first_messages[reason]) for reason in escalated]
 
 
+_NEVER_HIDDEN = (reasons.NODES_DIVERGED, reasons.DEAD_LETTERS_GROWING)
+
+
 def merge_findings(found: Sequence[Condition]) -> list[Condition]:
     """Reduce findings to exactly one condition per type, using the healthy status for a type without findings.
 
     The first finding of a type wins. Degraded is the exception: it takes the most urgent reason and joins the messages,
-    so that no fault hides another. Unhealthy conditions are sorted first, with Degraded at the top, so that the user
-    sees them first in ``kubectl describe``.
+    so that no fault hides another. The other types join the problems that outlast their nodes. Unhealthy conditions are
+    sorted first, with Degraded at the top, so that the user sees them first in ``kubectl describe``.
     """
     result = []
     for kind, status in _HEALTHY_STATUS.items():
@@ -215,9 +218,11 @@ def merge_findings(found: Sequence[Condition]) -> list[Condition]:
         first, *others = candidates or [Condition(type=kind, status=status, reason=reasons.AS_EXPECTED)]
         if kind == reasons.DEGRADED:
             # Omit NodesNotReady, which is only a consequence of the other faults.
-            other_messages = [
-                f"{item.reason}: {item.message}" for item in others if item.reason != reasons.NODES_NOT_READY
-            ]
+            joined = [item for item in others if item.reason != reasons.NODES_NOT_READY]
+        else:
+            joined = [item for item in others if item.reason in _NEVER_HIDDEN or is_last_known(item.message)]
+        if joined:
+            other_messages = [f"{item.reason}: {item.message}" for item in joined]
             first = dataclasses.replace(first, message=". Also ".join([first.message, *other_messages]))
         result.append(first)
     result += [item for item in found if item.type in MODULE_CONDITIONS]

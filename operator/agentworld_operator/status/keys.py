@@ -157,6 +157,15 @@ def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, stored_ro
     return str(stored_row.get("notAfter") or "") if state in (KeyState.RETIRED, KeyState.REVOKED) else ""
 
 
+def _describe_unused(facts: WorldFacts) -> str:
+    if facts.refused_edits:  # the refused edit may be the one that uses the key, so do not advise deleting it
+        return "no manifest in force uses this key. First correct the refused edit that the World reports"
+    return (
+        "this key is not in use. List it in governance.keys of the World, or create the Validator that it refers"
+        " to. If another MembershipKey has replaced it, delete it"
+    )
+
+
 def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | None) -> Condition:
     kind = reasons.READY
     if facts.blocker:
@@ -165,12 +174,7 @@ def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | 
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
     if key.name not in [used.name for used in keys_in_use(facts.topology)]:
-        return false(
-            kind,
-            reasons.NOT_IN_USE,
-            "this key is not in use. List it in governance.keys of the World, or create the Validator that it refers"
-            " to. If another MembershipKey has replaced it, delete it",
-        )
+        return false(kind, reasons.NOT_IN_USE, _describe_unused(facts))
     if active is None:
         blocked = _why_blocked(facts)
         return false(

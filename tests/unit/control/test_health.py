@@ -22,7 +22,7 @@ from agentworld_client.nodes.status import (
     NodeStatus,
     Reconciliation,
 )
-from agentworld_control.conditions import Condition, serialize_conditions, true
+from agentworld_control.conditions import Condition, false, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_control.health_checks import STALLED_MS
@@ -323,3 +323,15 @@ def test_alerts_count_as_delivered_once_no_dead_letter_is_left() -> None:
     assert before["AlertsDelivered"].reason == "DeadLettersGrowing"
     after = conditions_of(situation(dead_letters={"aurora-1": 0}), serialized(before))
     assert after["AlertsDelivered"].reason == "AsExpected"
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "lasting"),
+    [
+        ("RevocationsConverged", "NodesPending", "NodesDiverged"),
+        ("AlertsDelivered", "SinkSecretMissing", "DeadLettersGrowing"),
+    ],
+)
+def test_a_problem_that_outlasts_its_nodes_is_not_hidden_by_another(kind: str, first: str, lasting: str) -> None:
+    merged = {item.type: item for item in merge_findings([false(kind, first, "one"), false(kind, lasting, "two")])}
+    assert (merged[kind].reason, merged[kind].message) == (first, f"one. Also {lasting}: two")

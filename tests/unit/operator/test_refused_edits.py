@@ -257,3 +257,12 @@ async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated()
     harness.apply(*WORLD, validators={"replicas": 0}, hibernated=True)
     await harness.settle()
     assert harness.world["phase"] == "Invalid"
+
+
+async def test_a_key_that_a_refused_edit_lists_is_not_advised_to_be_deleted() -> None:
+    harness = await running(1)
+    harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
+    harness.apply(*WORLD, governance={"keys": ["ops"]}, **TYPO)
+    await wait(harness, 2)
+    assert harness.condition("MembershipKey", "ops", "Ready") == ("False", "NotInUse")
+    assert harness.message("MembershipKey", "ops", "Ready").endswith("the refused edit that the World reports")
