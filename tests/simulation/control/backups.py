@@ -160,8 +160,10 @@ class KnownProblems:
         text = " ".join(f"{row['reason']}: {row.get('message', '')}" for row in rows if row["status"] != "Unknown")
         for reason, trouble in list(troubles.items()):
             subject = (id(trouble), world["metadata"].get("uid"), *self._describe_subject(world, reason, trouble))
-            if self._shown.get(reason, subject) != subject:
-                del troubles[reason], self._shown[reason]  # the volume has grown, or the node or the bucket is gone
+            has_no_bucket = reason == _BACKUP and "objectStore" not in world["spec"].get("storage", {})
+            if has_no_bucket or self._shown.get(reason, subject) != subject:
+                del troubles[reason]  # the volume has grown, or the node or the bucket is gone
+                self._shown.pop(reason, None)
             elif f"{reason}:" in text:
                 self._shown[reason] = subject
                 self._reached.update(["problem outlasts its nodes"] if not self._plane.revoked_by_node() else [])

@@ -15,6 +15,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, is_banned
 from agentworld_operator.plan.defaults import world_with_defaults
 from agentworld_operator.reconcile.backend import keys_in
+from agentworld_operator.resources.objects import RESTORED_FROM, annotation
 from agentworld_operator.resources.status import milliseconds_of
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.defaults import check_metadata
@@ -186,14 +187,21 @@ class ClusterOracles(Oracles):
         ignored = {"governance": None, "restore": None, "updateStrategy": None}
         spec = {name: value for name, value in self.user.spec.items() if name not in ignored}
         await self.start_without_history(fresh, spec)
+        # A restored world still needs the credentials and the address of the bucket with its older blocks.
+        genesis = ("ConfigMap", f"{NAME}-genesis")
+        if source := annotation(self.plane.kube.read(*genesis), RESTORED_FROM):
+            fresh.kube.merge(*genesis, {"metadata": {"annotations": {RESTORED_FROM: source}}})
+            await fresh.settle()
         actual, expected = self.plane.kube.objects, fresh.kube.objects
-        for key, obj in actual.items():
-            require(key in expected or self._may_remain(key[0], obj), "TIDY", f"{key[0]} {key[2]} has leaked")
         has_patches = any(
             item["spec"].get(field, default) != default
             for item in self.plane.resources("Validator").values()
             for field, default in USER_FIELDS["Validator"].items()
         )
+        for key, obj in actual.items():
+            # The new World lacks the patches, and a patched weight can decide whether there is a budget at all.
+            is_expected = key in expected or (has_patches and key[0] == "PodDisruptionBudget")
+            require(is_expected or self._may_remain(key[0], obj), "TIDY", f"{key[0]} {key[2]} has leaked")
         is_held = self.plane.condition(WORLD, "Progressing").get("reason") == "RolloutPending"
         check_metadata(actual.values(), fresh.defaults, is_rollout_held=is_held)
         if has_patches or is_held:
