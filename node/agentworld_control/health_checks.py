@@ -524,6 +524,9 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     yield from _check_drafts(observed, kind, observed.unsigned)
     if pending is not None:
         yield true(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
+    elif observed.membership.has_unknown_successor and not observed.topology.party:
+        # A revocation withdraws a pending directory that trusts the key, but the nodes may have committed it already.
+        yield true(kind, reasons.DIRECTORY_PENDING, "the nodes have scheduled another membership directory")
     if observed.refusal is not None and observed.refusal.reason == OLDER_NODES:
         yield true(kind, reasons.UPGRADE_PENDING, observed.refusal.message)
     leaving = [node.name for node in observed.validators if node.leaving and observed.is_member(node)]

@@ -56,12 +56,19 @@ def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topolo
     names = {node.node_id: node.key for node in topology.nodes if node.votes}
     entries |= {names.get(member.member_id, member.member_id): member.keys for member in directory.members}
     spec_generations = {key.name: key.spec.generation for key in topology.keys}
-    keys = {
-        name: _with_private_keys(key_entries, signers, asked=spec_generations.get(name, 1))
-        for name, key_entries in entries.items()
-    }
+    keys = {}
+    for name, key_entries in entries.items():
+        asked = max(spec_generations.get(name, 1), _find_asked_generation(copies, name, key_entries))
+        keys[name] = _with_private_keys(key_entries, signers, asked=asked)
     listed = KeyBackup(manifests=build_missing_manifests(copies, directory, topology), keys=keys, identities={})
     return listed.completed([dataclasses.replace(backup, keys={}) for backup in copies], directory)
+
+
+def _find_asked_generation(copies: Sequence[KeyBackup], name: str, entries: Sequence[KeyEntry]) -> int:
+    """Return the ``spec.generation`` that the untrusted backups record for a key, but at most its listed generation."""
+    newest = max((entry.generation for entry in entries), default=1)
+    claims = [backup.keys[name].ring.asked.get(newest, 1) for backup in copies if name in backup.keys]
+    return min(max(claims, default=1), newest)
 
 
 def _with_private_keys(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:

@@ -105,6 +105,11 @@ def test_a_refused_directory_is_not_signed_again_while_a_revoked_validator_leave
     check_steps(3752786386, steps)
 
 
+@pytest.mark.slow
+def test_a_world_is_not_done_while_its_nodes_hold_a_directory_that_a_revocation_has_withdrawn() -> None:
+    check_steps(30218, [("scale", 7352), ("wait-for-directory", 12), ("undo", 0), ("revoke", 994)])
+
+
 @pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()

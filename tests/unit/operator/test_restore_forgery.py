@@ -12,10 +12,13 @@ from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_control.restore.plan import RestorePlan, plan_restore
+from agentworld_control.restore.unsigned_backup import select_listed_keys
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
+from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Genesis, Revocation
+from agentworld_core.planning.topology import plan_world
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.core.ledger.every_field import sample
@@ -85,6 +88,20 @@ async def test_forged_governance_key_generation_is_not_restored(buckets: Buckets
     buckets.add_copy(genesis_hash, with_key(without_private_keys(kept), GOVERNANCE, FORGED, generation=2))
     await assert_restored_unchanged(harness, genesis)
     assert FORGED.key_id not in decrypted_backup(harness).key_ids
+
+
+@pytest.mark.parametrize(("claimed", "expected"), [(1, 1), (2, 2), (900, 2)])
+async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one(claimed: int, expected: int) -> None:
+    harness = await running(1, backup=BACKUP)
+    harness.apply("MembershipKey", "aurora-0", generation=2, rotation={"overlap": "1s"})
+    await harness.settle()
+    kept = decrypted_backup(harness)
+    key = kept.keys["aurora-0"]
+    ring = dataclasses.replace(key.ring, asked={**key.ring.asked, 2: claimed})
+    copy = dataclasses.replace(kept, keys={**kept.keys, "aurora-0": BackedUpKey(ring, key.signers)})
+    topology = plan_world(parse_manifest(harness.kube.read("World", "aurora")), [], [])
+    listed = select_listed_keys([copy], harness.nodes.chain[-1], topology)
+    assert listed.keys["aurora-0"].ring.asked[2] == expected
 
 
 async def test_forged_validator_manifest_is_not_restored(buckets: Buckets) -> None:
