@@ -357,7 +357,8 @@ class SimulatedCluster(SimulatedPlane):
         if access is not None and self.can_commit():
             access, self._holders = dataclasses.replace(access, signers=(*access.signers, *self._holders)), ()
         options = {"world_name": NAME, "access": access}
-        await modules.reconcile_modules(context, "default", **options)
+        if delay := await modules.reconcile_modules(context, "default", **options):
+            self._due_ms = min(self._due_ms, self.now_ms + int(1000 * delay))
         if self.resources("AgentKey") or self.ledger.height:
             await reconcile_agent_keys(context, "default", assigner=self._assigner, **options)
         limits = dict(context.limits)

@@ -163,12 +163,19 @@ class ClusterOracles(Oracles):
 
     # After the World has converged
 
+    def _was_deleted_without_record(self, module: str) -> bool:
+        notes = self.user.notes
+        deletions = (f"delete World {NAME}", f"delete WorldModule {module}")
+        return deletions[0] in notes and deletions[1] in notes[notes.index(deletions[0]) :]
+
     def check_at_rest(self) -> None:
         super().check_at_rest()
         for name in ("town", "looks"):
             is_declared = name in self.plane.resources("WorldModule")
-            # A restore loses the record which says that the operator has deployed the module.
-            is_left = not is_declared and self.plane.clusters == 1 and self.plane.ledger.active_code(name)
+            # A restore loses the record which says that the operator has deployed the module, and so does the deletion
+            # of the World. If the WorldModule is deleted before its record is back, the module counts as undeclared.
+            has_record = self.plane.clusters == 1 and not self._was_deleted_without_record(name)
+            is_left = not is_declared and has_record and self.plane.ledger.active_code(name)
             require(not is_left, "TIDY", f"module {name} is active without its WorldModule")
         for secret in self.plane.resources("Secret").values():
             if "agentworld.dev/world" in secret["metadata"].get("labels", {}):

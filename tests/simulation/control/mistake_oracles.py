@@ -51,7 +51,7 @@ def _needs_pod(plane: SimulatedCluster, name: str, world: Spec) -> bool:
     if validator is None or validator["spec"].get("suspend") or validator["spec"].get("drain"):
         return False
     is_surplus = is_generated(validator) and 0 < world["validators"]["replicas"] <= int(name.rpartition("-")[2])
-    return not is_surplus and any(member.member_id == name for member in plane.chain[-1].members)
+    return not is_surplus and any(member.member_id == name for item in plane.chain[-1:] for member in item.members)
 
 
 def _check_columns(plane: SimulatedCluster, world: Spec) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections import Counter
 from collections.abc import Collection, Iterator
 
@@ -116,12 +117,19 @@ class Oracles:
         asking = self.plane.condition(WORLD, "DirectoryConverged").get("reason") == "SignaturesMissing"
         if not asking or not all(map(self.plane.has_seen, self.plane.resources("Validator").values())):
             return
-        active, wanted = self.plane.chain[-1], self.wanted_weights()
+        if re.search(
+            r"in force for [^:]*validators\.replicas", self.plane.condition(WORLD, "Degraded").get("message", "")
+        ):
+            return  # the number of replicas in the World is refused, and the former one is in force
+        # A quota may refuse the Validator of a replica that the World asks for.
+        replicas = {f"{NAME}-{number}" for number in range(self.user.spec["validators"]["replicas"])}
+        wanted = self.wanted_weights().keys() | (replicas - self.plane.resources("Validator").keys())
+        active = self.plane.chain[-1]
         before = {member.member_id for member in active.members}
         for draft in self.plane.drafts():
             if isinstance(draft.document, Directory) and draft.document.epoch > active.epoch and draft.lacks():
                 after = {member.member_id for member in draft.document.members}
-                unwanted = (after - before - wanted.keys()) | ((before - after) & wanted.keys())
+                unwanted = (after - before - wanted) | ((before - after) & wanted)
                 require(not unwanted, "STATUS", f"the status asks to sign {draft.title}, against {sorted(unwanted)}")
 
     def wanted_weights(self) -> dict[str, int]:

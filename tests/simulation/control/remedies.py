@@ -70,7 +70,8 @@ def resume(user: User, _key: Key, match: re.Match[str]) -> None:
 
 @remedy(r"agentworld\.dev/adopt=(\S+)")
 def adopt(user: User, _key: Key, match: re.Match[str]) -> None:
-    user.annotate(WORLD, "agentworld.dev/adopt", match[1])
+    if match[1] not in user.plane.resources("World")[NAME]["metadata"].get("annotations", {}).values():
+        user.annotate(WORLD, "agentworld.dev/adopt", match[1])
 
 
 @remedy(r"""refers to a MembershipKey that does not exist.*?["']([a-z-]+)["'].*?create it with purpose Governance""")

@@ -145,6 +145,7 @@ class _Run:
         self.plane.heal()
         troubles_of(self.plane).clear()
         for _ in range(MAX_REMEDIES):
+            self._end_schedule_of_offline_keys()
             await self.plane.settle()
             # The overlap of a rotation ends, and a wait passes its deadline.
             if not any(complaints(self.plane)) or not (phrase := follow_remedy(self.user)):
@@ -157,6 +158,12 @@ class _Run:
         remaining = [f"{' '.join(key)}: {text}" for key, text in complaints(self.plane)]
         require(not remaining, "CONVERGES", f"no remedy helps: {remaining[:1]}")
         self.oracles.check_at_rest()
+
+    def _end_schedule_of_offline_keys(self) -> None:
+        """Remove a short schedule that would ask the key holders for another signature whenever days pass."""
+        is_offline = any("publicKey" in key["spec"] for key in self.plane.resources("MembershipKey").values())
+        if is_offline and "keyRotation" in self.user.spec["validators"]:
+            self.user.edit(WORLD, {"validators": {"keyRotation": None}})
 
     async def _stay_quiet(self) -> None:
         if isinstance(self.oracles, ClusterOracles):
