@@ -204,6 +204,8 @@ async def test_probes_and_metrics_reflect_the_controller_state(
         "events_total",
         "outdated",
         "namespace_unavailable",
+        "restarts",
+        "termination_timestamp_seconds",
         "world_condition",
     )
     by_label = {f"agentworld_operator_{name}" for name in labelled}
