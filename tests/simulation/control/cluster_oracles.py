@@ -89,7 +89,9 @@ class ClusterOracles(Oracles):
                 confirmed = [name for name, key_ids in running.items() if row["keyId"] in key_ids]
                 stored = [item for item in self.plane.nodes.volumes.values() if row["keyId"] in item.revoked]
                 require(len(stored) >= row["appliedBy"], "STATUS", f"only {len(stored)} nodes have confirmed {row}")
-                self._converged[row["keyId"]] = set(self.plane.resources("Validator")) - set(confirmed)
+                # A node may get the revocation just before it is stopped. The row then says that it has not confirmed.
+                unconfirmed = set(self.plane.resources("Validator")) - set(confirmed)
+                self._converged[row["keyId"]] = unconfirmed | set(row.get("stoppedNodes", ()))
                 self.reached["revocation converged"] += 1
 
     def _check_events(self) -> None:
