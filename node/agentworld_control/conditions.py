@@ -185,7 +185,7 @@ OVERLAP = "Overlap"
 #: The condition is healthy.
 AS_EXPECTED = "AsExpected"
 
-#: The manifests are invalid or contradict each other. The last valid ones stay in force.
+#: The manifests are invalid or contradict each other. The last valid ones stay active.
 #: Action: Correct the fields that the message names. See docs/operations/managing-worlds.md.
 #: Event: Warning.
 INVALID_SPEC = "InvalidSpec"

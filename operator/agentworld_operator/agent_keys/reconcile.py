@@ -36,7 +36,7 @@ from agentworld_operator.reconcile.governed import (
     wait_seconds,
     warning_events,
 )
-from agentworld_operator.reconcile.last_valid import read_world_in_force
+from agentworld_operator.reconcile.last_valid import read_active_world
 from agentworld_operator.reconcile.ledger_access import LedgerAccess, poll_gateways
 from agentworld_operator.reconcile.report import write_status
 from agentworld_operator.resources.objects import Object, name_of
@@ -76,7 +76,7 @@ async def reconcile_agent_keys(
         return KeysOutcome()
     listed.sort(key=lambda raw: (raw["metadata"]["creationTimestamp"], name_of(raw)))
     requests, blocked = _parse_requests(listed)
-    world = parse_running_world(await read_world_in_force(context, namespace, world_name), world_name)
+    world = parse_running_world(await read_active_world(context, namespace, world_name), world_name)
     if isinstance(world, Blocked):
         result: Plan | Blocked = world
     else:

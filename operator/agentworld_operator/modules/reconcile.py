@@ -55,7 +55,7 @@ from agentworld_operator.reconcile.governed import (
     wait_seconds,
     warning_events,
 )
-from agentworld_operator.reconcile.last_valid import read_world_in_force
+from agentworld_operator.reconcile.last_valid import read_active_world
 from agentworld_operator.reconcile.ledger_access import LedgerAccess, connect_to_ledger, poll_gateways
 from agentworld_operator.reconcile.report import degraded_reason_of, write_status
 from agentworld_operator.resources.objects import Object, digest_of, files_of, metadata_of, name_of
@@ -80,7 +80,7 @@ async def reconcile_modules(
     resources = await list_resources(context.kube, "WorldModule", namespace=namespace, world_name=world_name)
     if resources is None:
         return None
-    raw_world = await read_world_in_force(context, namespace, world_name)
+    raw_world = await read_active_world(context, namespace, world_name)
     world = parse_running_world(raw_world, world_name)
     if isinstance(world, Blocked):
         for raw in resources:

@@ -15,7 +15,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.resources import Metadata
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.decoding import decode_json
-from agentworld_operator.plan.in_force import Key, key_of
+from agentworld_operator.plan.active_manifests import Key, key_of
 from agentworld_operator.resources.objects import (
     MANIFESTS_COMPONENT,
     Object,

@@ -20,7 +20,7 @@ from agentworld_core.messages import Equivocation
 from agentworld_core.planning.rollout import RolloutTurns
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import KubernetesApi
-from agentworld_operator.plan.in_force import Key, RefusedEdit
+from agentworld_operator.plan.active_manifests import Key, RefusedEdit
 from agentworld_operator.plan.last_valid import LastValid
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.reconcile.apply import AppliedVersions
@@ -136,7 +136,7 @@ class Context:
     limits: dict[str, LimitsStatus] = dataclasses.field(default_factory=dict)
     """The last result of ``reconcile_limits``, by the uid of the World."""
     last_valid: dict[str, LastValid] = dataclasses.field(default_factory=dict)
-    """The manifests that were last in force, by the name of the World."""
+    """The manifests that were last active, by the name of the World."""
     refreshed: set[str] = dataclasses.field(default_factory=set)
     """The uids of the resources whose status the current reconcile has brought up to date."""
     event_counts: Counter[str] = dataclasses.field(default_factory=Counter)
@@ -192,7 +192,7 @@ class Context:
 class ApiSnapshot:
     """All objects of one World, as read at the start of a reconcile.
 
-    The ``raw_`` fields have the stored resources that are in force, with the last valid spec in place of a refused one.
+    The ``raw_`` fields have the stored resources that are active, with the last valid spec in place of a refused one.
     ``world``, ``validators`` and ``keys`` have their parsed forms. ``children`` has the World's Validators, its
     MembershipKeys and all objects with its label as they are stored, by kind and name.
     """
@@ -204,7 +204,7 @@ class ApiSnapshot:
     validators: tuple[Validator, ...]
     keys: tuple[MembershipKey, ...]
     manifests: Mapping[Key, Object]
-    """The manifests in force, including those whose deletion is refused."""
+    """The active manifests, including those whose deletion is refused."""
     refused: tuple[RefusedEdit, ...]
     revision: tuple[object, ...]
     """A value that changes with each edit. It is empty while an edit is refused."""

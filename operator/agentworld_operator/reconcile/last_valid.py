@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from agentworld_operator.plan.in_force import Key
+from agentworld_operator.plan.active_manifests import Key
 from agentworld_operator.plan.last_valid import (
     MANIFESTS_ENTRY,
     LastValid,
@@ -41,8 +41,8 @@ def read_last_valid(context: Context, raw_world: Object, secrets: Mapping[str, O
     return decode_manifests(data_of(secret).get(MANIFESTS_ENTRY, b""), world=name)
 
 
-async def read_world_in_force(context: Context, namespace: str, name: str) -> Object | None:
-    """Return a stored World, with the spec in force if the last reconcile has refused its edit."""
+async def read_active_world(context: Context, namespace: str, name: str) -> Object | None:
+    """Return a stored World, with the active spec if the last reconcile has refused its edit."""
     raw_world = await context.kube.get("World", namespace, name)
     known = raw_world and remembered_record(context, raw_world)
     if not raw_world or not known or known.refused_generation != raw_world["metadata"].get("generation", 0):
@@ -51,7 +51,7 @@ async def read_world_in_force(context: Context, namespace: str, name: str) -> Ob
 
 
 async def store_last_valid(scope: WorldScope) -> None:
-    """Record the manifests that are in force. If the API server rejects that, they are kept in memory.
+    """Record the active manifests. If the API server rejects that, they are kept in memory.
 
     A World without a genesis gets no record. Its genesis cannot be changed later, so it must not be created from
     manifests that the user has since replaced.

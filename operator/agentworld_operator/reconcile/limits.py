@@ -13,7 +13,7 @@ from agentworld_control.limits.status import LimitsStatus
 from agentworld_control.proposals.status import Blocked
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.governed import parse_running_world, run_on_ledger
-from agentworld_operator.reconcile.last_valid import read_world_in_force
+from agentworld_operator.reconcile.last_valid import read_active_world
 from agentworld_operator.reconcile.ledger_access import LedgerAccess
 
 
@@ -21,7 +21,7 @@ async def reconcile_limits(
     context: Context, namespace: str, *, world_name: str, access: LedgerAccess | None
 ) -> LimitsStatus | None:
     """Change the limits as far as possible, and return their status, or None if the ledger must stay as it is."""
-    raw_world = await read_world_in_force(context, namespace, world_name)
+    raw_world = await read_active_world(context, namespace, world_name)
     world = parse_running_world(raw_world, world_name)
     if raw_world is None or isinstance(world, Blocked):
         return None

@@ -12,8 +12,8 @@ from agentworld_core.manifests.resources import MembershipKey, Resource, Validat
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, OPTIONAL_KINDS, KubernetesApi
+from agentworld_operator.plan.active_manifests import ActiveManifests, Key, choose_manifests, key_of
 from agentworld_operator.plan.edits import read_records
-from agentworld_operator.plan.in_force import InForce, Key, choose_manifests, key_of
 from agentworld_operator.plan.last_valid import revision_of
 from agentworld_operator.plan.manifest_checks import (
     find_contradictions,
@@ -31,7 +31,7 @@ from agentworld_operator.resources.objects import Object, belongs_to, by_name, n
 
 
 async def read_world(context: Context, raw_world: Object) -> ApiSnapshot:
-    """List a World's Validators, MembershipKeys and labeled objects, and return them with the manifests in force."""
+    """List a World's Validators, MembershipKeys and labeled objects, and return them with the active manifests."""
     kube, namespace, name = context.kube, raw_world["metadata"]["namespace"], name_of(raw_world)
     unlisted: dict[str, KubernetesError] = {}
 
@@ -53,23 +53,23 @@ async def read_world(context: Context, raw_world: Object) -> ApiSnapshot:
     labeled = {kind: by_name(listed) for kind, listed in zip(CHILD_KINDS, children, strict=True)}
     live = {key_of(raw): raw for raw in (raw_world, *own_validators, *own_keys)}
     resources, invalid = _parse_all(live, functools.partial(parse_resource, secret_names=labeled["Secret"]))
-    in_force = InForce(manifests=live, resources=resources)
+    active = ActiveManifests(manifests=live, resources=resources)
     known, revision = remembered_record(context, raw_world), revision_of(live.values())
     is_checked = not invalid and known is not None and known.revision == revision
-    if not is_checked and (chosen := await _check_edits(context, raw_world, in_force, secrets=labeled["Secret"])):
-        in_force, invalid = chosen, {}
-    stored = [raw for key, raw in in_force.manifests.items() if key in live]
-    parsed = in_force.resources.values()
+    if not is_checked and (chosen := await _check_edits(context, raw_world, active, secrets=labeled["Secret"])):
+        active, invalid = chosen, {}
+    stored = [raw for key, raw in active.manifests.items() if key in live]
+    parsed = active.resources.values()
     return ApiSnapshot(
-        raw_world=in_force.manifests["World", name],
+        raw_world=active.manifests["World", name],
         raw_validators=by_name(raw for raw in stored if raw["kind"] == "Validator"),
         raw_keys=by_name(raw for raw in stored if raw["kind"] == "MembershipKey"),
         world=next((item for item in parsed if isinstance(item, World)), None),
         validators=tuple(item for item in parsed if isinstance(item, Validator)),
         keys=tuple(item for item in parsed if isinstance(item, MembershipKey)),
-        manifests=in_force.manifests,
-        refused=in_force.refused,
-        revision=() if in_force.refused else revision,
+        manifests=active.manifests,
+        refused=active.refused,
+        revision=() if active.refused else revision,
         invalid=invalid,
         unlisted=unlisted,
         children={
@@ -81,8 +81,8 @@ async def read_world(context: Context, raw_world: Object) -> ApiSnapshot:
 
 
 async def _check_edits(
-    context: Context, raw_world: Object, live: InForce, *, secrets: Mapping[str, Object]
-) -> InForce | None:
+    context: Context, raw_world: Object, live: ActiveManifests, *, secrets: Mapping[str, Object]
+) -> ActiveManifests | None:
     """Return the last valid manifests with the acceptable edits, or None if the World has no usable record."""
     last_valid = read_last_valid(context, raw_world, secrets)
     if not last_valid:

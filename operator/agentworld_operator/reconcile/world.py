@@ -18,7 +18,7 @@ Each step returns its own immutable result, and the result of a skipped step is 
 on the World:
 
 - Deleted: the remaining Validators and MembershipKeys get the reason WorldMissing.
-- With an invalid or contradictory edit: all steps run, with the last valid manifests. See ``plan.in_force``.
+- With an invalid or contradictory edit: all steps run, with the last valid manifests. See ``plan.active_manifests``.
 - Invalid, and without last valid manifests: only owner references, statuses and valid edits of the tokens and the
   certificate are written. The nodes are not polled.
 - Paused, blocked by adoption or restore, or contradictory without last valid manifests: the nodes are polled and the
@@ -102,7 +102,7 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     context.refreshed.clear()
     await delete_leftovers(context, namespace)
 
-    # 1. Read the World and all of its objects, and decide which manifests are in force.
+    # 1. Read the World and all of its objects, and decide which manifests are active.
     raw_world = await context.kube.get("World", namespace, name)
     if raw_world is None or is_deleting(raw_world):
         # The garbage collector deletes the World's objects by their owner references. We must not hold that up.

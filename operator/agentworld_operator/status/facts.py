@@ -18,7 +18,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Equivocation
 from agentworld_core.planning.rollout import RolloutStep
 from agentworld_core.planning.topology import NodePlan
-from agentworld_operator.plan.in_force import RefusedEdit
+from agentworld_operator.plan.active_manifests import RefusedEdit
 from agentworld_operator.plan.keys import StoredKeys
 from agentworld_operator.plan.observation import ClusterObservation, LeaseHolder, can_vote, head_height
 from agentworld_operator.plan.own_backup import OwnBackup
@@ -54,7 +54,7 @@ class WorldFacts(ObservedWorld):
     unstored_edits: Mapping[tuple[str, str], str] = dataclasses.field(default_factory=dict)
     """The resources whose edits are not in their records, by kind and name, each with the refusal if there is one."""
     refused_edits: tuple[RefusedEdit, ...] = ()
-    """The edits in place of which the last valid manifests are in force."""
+    """The edits in place of which the last valid manifests are active."""
     module_errors: tuple[InvalidField, ...]
     """The errors in the modules or the initial state that keep the genesis from being created."""
     changed_artifacts: tuple[str, ...]

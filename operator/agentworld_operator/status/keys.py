@@ -159,7 +159,7 @@ def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, stored_ro
 
 def _describe_unused(facts: WorldFacts) -> str:
     if facts.refused_edits:  # the refused edit may be the one that uses the key, so do not advise deleting it
-        return "no manifest in force uses this key. First correct the refused edit that the World reports"
+        return "no active manifest uses this key. First correct the refused edit that the World reports"
     return (
         "this key is not in use. List it in governance.keys of the World, or create the Validator that it refers"
         " to. If another MembershipKey has replaced it, delete it"

@@ -8,7 +8,7 @@ from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, true
-from agentworld_operator.plan.in_force import RefusedEdit, key_of
+from agentworld_operator.plan.active_manifests import RefusedEdit, key_of
 from agentworld_operator.resources.objects import Object
 from agentworld_operator.status.kstatus import Progress, status_with_progress
 

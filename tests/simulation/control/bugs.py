@@ -77,7 +77,7 @@ BUGS = [
         lambda p: p.setattr(world, "with_former_governance", lambda topology, _: topology),
     ),
     Bug("reopens old revocations", ("STATUS",), lambda p: p.setattr(results, "read_lacking_nodes", lambda *_: {})),
-    Bug("keeps a pruned manifest in force", ("PRUNED",), _take_manifests_for_patches),
+    Bug("keeps a pruned manifest active", ("PRUNED",), _take_manifests_for_patches),
     Bug("owns the fields that it restores", ("PRUNED",), lambda p: p.setattr(implied, "release_patch", lambda _: {})),
     Bug("acknowledges a refused patch", ("STORED",), lambda p: p.setattr(results, "find_unstored", lambda *_: {})),
     Bug("stops all repairs for a bad edit", ("REPAIRS",), lambda p: p.setattr(read, "read_last_valid", lambda *_: {})),

@@ -69,7 +69,7 @@ class ClusterOracles(Oracles):
 
     def _check_backup(self, storage: Spec) -> None:
         prefix = prefix_of(self.user.spec) or ""
-        if is_refusing(self.plane):  # the status names the bucket that is in force
+        if is_refusing(self.plane):  # the status names the active bucket
             prefix = "/".join(storage.get("bucketLocation", "").split("/")[3:])
         backup, where = self.plane.nodes.backups.get(prefix, Backup()), f"the backup in {prefix}"
         if storage.get("bucketComplete") or storage.get("bucketTime"):

@@ -19,7 +19,7 @@ ORACLES = {
     "REPLACED": "nothing that was revoked or replaced is trusted again, unless the user supplies it again",
     "KEPT": "what a user has set survives the deletion of a generated resource, an adoption and a restore",
     "STORED": "a patch that a status acknowledges is stored outside its resource",
-    "PRUNED": "a pruned manifest is no longer in force, and the next apply has no conflict with the operator",
+    "PRUNED": "a pruned manifest is no longer active, and the next apply has no conflict with the operator",
     "REPAIRS": "a lost pod returns unless the World is paused, and a hibernation or revocation passes a bad edit",
     "COLUMNS": "no printed column shows a count that nobody has checked",
     "STATUS": "a status that claims the current generation is true of it, and so is an event",
@@ -118,9 +118,9 @@ class Oracles:
         if not asking or not all(map(self.plane.has_seen, self.plane.resources("Validator").values())):
             return
         if re.search(
-            r"in force for [^:]*validators\.replicas", self.plane.condition(WORLD, "Degraded").get("message", "")
+            r"stays active for [^:]*validators\.replicas", self.plane.condition(WORLD, "Degraded").get("message", "")
         ):
-            return  # the number of replicas in the World is refused, and the former one is in force
+            return  # the number of replicas in the World is refused, and the former one is active
         # A quota may refuse the Validator of a replica that the World asks for.
         replicas = {f"{NAME}-{number}" for number in range(self.user.spec["validators"]["replicas"])}
         wanted = self.wanted_weights().keys() | (replicas - self.plane.resources("Validator").keys())

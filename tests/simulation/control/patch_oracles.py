@@ -91,8 +91,8 @@ class PatchOracles:
         if is_restored and self._asks_to_repeat_patches(key):
             return
         self.reached.update(["resource generated again", *(["manifest pruned"] if before.applied else [])])
-        in_force = sorted(before.applied & now.patched.keys())
-        require(not in_force, "PRUNED", f"{' '.join(key)} still has {in_force} from a manifest that is gone")
+        leftovers = sorted(before.applied & now.patched.keys())
+        require(not leftovers, "PRUNED", f"{' '.join(key)} still has {leftovers} from a manifest that is gone")
         # A restore starts the validators that were stopped.
         changed = _differences(before.patched, now.patched, ignored={("f:suspend",)} if is_restored else set())
         require(not changed, "KEPT", f"{' '.join(key)} had {before.patched}, and now has {now.patched}")

@@ -14,7 +14,7 @@ from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.last_valid import MANIFESTS_ENTRY
 from agentworld_operator.plan.urgent_edits import find_urgent_edits
 from agentworld_operator.reconcile.governed import parse_running_world
-from agentworld_operator.reconcile.last_valid import read_world_in_force
+from agentworld_operator.reconcile.last_valid import read_active_world
 from agentworld_operator.reconcile.report import report_failure
 from tests.unit.operator.harness import Harness, running
 
@@ -44,7 +44,7 @@ async def assert_pod_returns(harness: Harness) -> None:
     [
         (WORLD, TYPO, "spec.backup.recipients"),
         (WORLD, {"governance": {"keys": ["secuirty"]}}, "secuirty"),
-        (WORLD, {"validators": {"replicas": 0}}, "in force for spec.validators.replicas (1)"),
+        (WORLD, {"validators": {"replicas": 0}}, "stays active for spec.validators.replicas (1)"),
         (WORLD, MISSING_INPUT, "Secret nowhere"),
         (("Validator", "aurora-0"), {"weight": 0}, "spec.weight"),
         (("Validator", "aurora-0"), {"identity": _MISSING_IDENTITY}, "spec.identity.secretRef"),
@@ -137,16 +137,16 @@ async def test_keys_rotate_on_schedule_beside_a_bad_edit() -> None:
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-async def test_modules_and_agent_keys_use_the_world_in_force() -> None:
+async def test_modules_and_agent_keys_use_the_active_world() -> None:
     harness = await running(1)
     harness.apply(*WORLD, **TYPO)
     await harness.once()
-    world = parse_running_world(await read_world_in_force(harness.context, "default", "aurora"), "aurora")
+    world = parse_running_world(await read_active_world(harness.context, "default", "aurora"), "aurora")
     assert not isinstance(world, Blocked)
     assert harness.outcome.ledger is not None
 
 
-async def test_deleted_governance_key_stays_in_force_while_the_world_lists_it() -> None:
+async def test_deleted_governance_key_stays_active_while_the_world_lists_it() -> None:
     harness = await running(1)
     harness.apply("MembershipKey", "second", world="aurora", purpose="Governance")
     harness.apply(*WORLD, governance={"keys": ["second"]})

@@ -295,7 +295,7 @@ def test_operator_refuses_invalid_defaults(value: str) -> None:
         settings_from({"WORLD_DEFAULTS": value})
 
 
-async def test_defaults_follow_the_manifests_in_force_while_an_edit_is_refused() -> None:
+async def test_defaults_follow_the_active_manifests_while_an_edit_is_refused() -> None:
     harness = await start(METADATA, validators={"template": {"tolerations": []}})
     harness.apply("Validator", "store", world="aurora", roles=["storage"], nodeSelector={})
     await harness.settle()

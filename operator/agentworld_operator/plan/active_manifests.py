@@ -1,4 +1,4 @@
-"""Decide which manifests of a World are in force, when some of them are invalid or contradict each other.
+"""Decide which manifests of a World are active, when some of them are invalid or contradict each other.
 
 The API server checks one resource at a time, and not every rule. The operator therefore refuses an edit itself, and
 goes on with the last valid manifest of that resource. An edit can also be the creation or the deletion of a resource.
@@ -28,7 +28,7 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, kw_only=True)
 class RefusedEdit:
-    """The reason why one resource is not in force as the user has written it."""
+    """The reason why one resource is not active as the user has written it."""
 
     key: Key
     errors: tuple[InvalidField, ...]
@@ -37,7 +37,7 @@ class RefusedEdit:
     live: Object | None
     """The stored resource, or None if the refused edit is its deletion."""
     last_valid: Object | None
-    """The manifest that is in force instead, or None if the resource has never been valid."""
+    """The manifest that is active instead, or None if the resource has never been valid."""
 
     @property
     def reason(self) -> str:
@@ -47,30 +47,30 @@ class RefusedEdit:
 
     @property
     def held_fields(self) -> dict[str, Any]:
-        """The value in force of each field whose edit is not applied, by path. None stands for an unset field."""
+        """The active value of each field whose edit is not applied, by path. None stands for an unset field."""
         if self.live is None or self.last_valid is None:
             return {}
         return dict(_differences(self.last_valid["spec"], self.live.get("spec"), "spec"))
 
     @property
     def message(self) -> str:
-        """A text that names the refused fields with their remedies, and says what is in force."""
+        """A text that names the refused fields with their remedies, and says what is active."""
         subject, errors = " ".join(self.key), "; ".join(map(str, self.errors))
         if self.last_valid is None:
             return f"{subject} is refused, and the World runs without it: {errors}"
         if self.live is None:
-            return f"{subject} was deleted, but its last valid manifest stays in force: {errors}"
+            return f"{subject} was deleted, but its last valid manifest stays active: {errors}"
         # Texts are left out, because they may hold a credential or the random seed.
         held = [
             f"{path} ({str(value).lower()})" if isinstance(value, int) else path
             for path, value in self.held_fields.items()
         ]
         scope = f" for {listing(held, limit=10)}" if held else ""
-        return f"the edit of {subject} is refused, and its last valid manifest stays in force{scope}: {errors}"
+        return f"the edit of {subject} is refused, and its last valid manifest stays active{scope}: {errors}"
 
 
 @dataclass(frozen=True, kw_only=True)
-class InForce:
+class ActiveManifests:
     """The manifests from which a World runs, their parsed forms, and the edits that are not among them."""
 
     manifests: Mapping[Key, Object]
@@ -89,21 +89,21 @@ def choose_manifests(
     *,
     parse: Callable[[Object], Resource],
     find_problems: Callable[[Collection[Resource]], Sequence[InvalidField]],
-) -> InForce | None:
+) -> ActiveManifests | None:
     """Return the last valid manifests with all edits that can be accepted, or None if they cannot be used.
 
     ``parse`` raises InvalidManifest for an invalid resource, and ``find_problems`` returns the contradictions.
     """
     choice = _Choice(parse, find_problems)
     if not choice.try_edits(live):
-        return choice.in_force
+        return choice.active
     if _is_outdated(last_valid, live):
         return None
     if choice.try_edits({key: _as_live(item, live.get(key)) for key, item in last_valid.items()}):
         return None
     # The World comes last. If its edit contradicts that of another resource, refusing it changes the least.
     keys = sorted({*live, *last_valid}, key=lambda key: (key[0] == "World", key))
-    edits = {key: live.get(key) for key in keys if live.get(key) != choice.in_force.manifests.get(key)}
+    edits = {key: live.get(key) for key in keys if live.get(key) != choice.active.manifests.get(key)}
     invalid = {key: errors for key, raw in edits.items() if raw is not None and (errors := choice.validate(raw))}
     contradictions = choice.accept_consistent({key: raw for key, raw in edits.items() if key not in invalid})
     refused = []
@@ -115,14 +115,14 @@ def choose_manifests(
             errors=errors,
             is_contradiction=key in contradictions,
             live=live.get(key),
-            last_valid=choice.in_force.manifests.get(key),
+            last_valid=choice.active.manifests.get(key),
         )
         refused.append(edit)
-    return dataclasses.replace(choice.in_force, refused=tuple(refused))
+    return dataclasses.replace(choice.active, refused=tuple(refused))
 
 
 def _is_outdated(last_valid: Mapping[Key, Object], live: Mapping[Key, Object]) -> bool:
-    """Return whether a resource has been in force without being recorded. Running without it would remove its key."""
+    """Return whether a resource has been active without being recorded. Running without it would remove its key."""
     unrecorded = [raw for key, raw in live.items() if key not in last_valid and label(raw, IMPLIED_LABEL) != "true"]
     return any((raw.get("status") or {}).get("publicKey") for raw in unrecorded)
 
@@ -137,7 +137,7 @@ class _Choice:
     ):
         self._parse = parse
         self._find_problems = find_problems
-        self.in_force = InForce(manifests={}, resources={})
+        self.active = ActiveManifests(manifests={}, resources={})
 
     def validate(self, manifest: Object) -> tuple[InvalidField, ...]:
         """Return the errors that a manifest has by itself."""
@@ -149,17 +149,16 @@ class _Choice:
 
     def try_edits(self, edits: Mapping[Key, Object | None]) -> tuple[InvalidField, ...]:
         """Accept these manifests together, or return the errors that prevent it. None deletes a manifest."""
-        manifests = {key: raw for key, raw in {**self.in_force.manifests, **edits}.items() if raw is not None}
+        manifests = {key: raw for key, raw in {**self.active.manifests, **edits}.items() if raw is not None}
         try:
             resources = {
-                key: self._parse(raw) if key in edits else self.in_force.resources[key]
-                for key, raw in manifests.items()
+                key: self._parse(raw) if key in edits else self.active.resources[key] for key, raw in manifests.items()
             }
         except InvalidManifest as error:
             return error.violations
         problems = tuple(self._find_problems(resources.values()))
         if not problems:
-            self.in_force = InForce(manifests=manifests, resources=resources)
+            self.active = ActiveManifests(manifests=manifests, resources=resources)
         return problems
 
     def accept_consistent(self, edits: Mapping[Key, Object | None]) -> dict[Key, tuple[InvalidField, ...]]:
@@ -176,8 +175,8 @@ class _Choice:
     def accept_urgent(self, refused: Object) -> None:
         """Accept the urgent edits of a refused manifest."""
         key = key_of(refused)
-        for edit in find_urgent_edits(key[0], self.in_force.manifests[key]["spec"], refused=refused.get("spec") or {}):
-            current = self.in_force.manifests[key]
+        for edit in find_urgent_edits(key[0], self.active.manifests[key]["spec"], refused=refused.get("spec") or {}):
+            current = self.active.manifests[key]
             if (spec := edit(current["spec"])) != current["spec"]:
                 self.try_edits({key: {**current, "spec": spec}})
 
