@@ -33,7 +33,7 @@ from agentworld_core.manifests.pod_template import FollowerTemplate, PodTemplate
 from agentworld_core.manifests.resources import World
 from agentworld_core.planning.topology import IMPLIED_LABEL, Topology
 from agentworld_operator.resources.given_metadata import GivenMetadata
-from agentworld_operator.resources.objects import Object
+from agentworld_operator.resources.objects import Object, value_at
 
 DEFAULTS_VARIABLE = "WORLD_DEFAULTS"
 
@@ -85,11 +85,11 @@ def with_defaults(
         return topology
     given = defaults.metadata_for(raw_world)
     world, inherited = _merge_world(topology.world, defaults, raw_world)
-    shared_template = _field(raw_world, "spec", "validators", "template")
+    shared_template = value_at(raw_world, "spec", "validators", "template") or {}
     validators, by_resource = [], {f"World {world.name}": inherited}
     for validator in topology.validators:
         is_generated = validator.metadata.labels.get(IMPLIED_LABEL) == "true"
-        raw = shared_template if is_generated else _field(manifests["Validator", validator.name], "spec")
+        raw = shared_template if is_generated else manifests["Validator", validator.name]["spec"]
         spec, by_resource[f"Validator {validator.name}"] = _merge_template(validator.spec, defaults, raw, given)
         validators.append(dataclasses.replace(validator, spec=spec))
     return dataclasses.replace(topology, world=world, validators=tuple(validators), defaults=by_resource)
@@ -106,7 +106,7 @@ def _merge_world(world: World, defaults: WorldDefaults, raw_world: Object) -> tu
     inherited: Object = {"labels": dict(given.labels), "annotations": dict(given.annotations)}
     sections = {}
     for name in ("validators", "gateway", "observers"):
-        section, raw = getattr(world.spec, name), _field(raw_world, "spec", name, "template")
+        section, raw = getattr(world.spec, name), value_at(raw_world, "spec", name, "template") or {}
         template, taken = _merge_template(section.template, defaults, raw, given)
         changes: Object = {"template": template}
         has_policy = name != "validators" and world.spec.network.network_policy
@@ -170,9 +170,3 @@ def _merge_resources(built_in: Mapping[str, Any], chosen: Mapping[str, Any]) -> 
 
 def _amount(quantity: str) -> Fraction:
     return parse_quantity(quantity) or Fraction(0)
-
-
-def _field(raw: Object, *path: str) -> Object:
-    for name in path:
-        raw = raw.get(name) or {}
-    return raw

@@ -14,7 +14,7 @@ from typing import Any
 
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.decoding import decode_json
-from agentworld_operator.resources.objects import MANAGER, Object, annotation, label
+from agentworld_operator.resources.objects import MANAGER, Object, annotation, label, value_at
 
 EDITABLE_FIELDS = {
     "Validator": ("weight", "roles", "identity", "suspend", "drain"),
@@ -57,12 +57,12 @@ def without_applied(fields: Mapping[str, Any], resource: Object) -> dict[str, An
 
     def is_applied(path: _Path) -> bool:
         # A client-side apply of the value that a field already has does not change its manager.
-        if (value := _value_at(declared, path)) is not None and value == _value_at(resource["spec"], path):
+        if (value := value_at(declared, *path)) is not None and value == value_at(resource["spec"], *path):
             return True
         # The managers of the field itself come before those of a section around it.
         for length in range(len(path), 0, -1):
             keys = tuple(f"f:{name}" for name in path[:length])
-            if managers := [entry for entry in entries if _value_at(_spec_fields(entry), keys) == {}]:
+            if managers := [entry for entry in entries if value_at(_spec_fields(entry), *keys) == {}]:
                 return any(map(_is_manifest, managers))
         return False
 
@@ -100,7 +100,7 @@ def _is_manifest(entry: Object) -> bool:
     if entry.get("operation") == "Apply" or manager in _CLIENT_SIDE_TOOLS:
         return True
     # A user sets these annotations with kubectl to let a tool adopt the resource.
-    annotations = _value_at(entry, ("fieldsV1", "f:metadata", "f:annotations")) or {}
+    annotations = value_at(entry, "fieldsV1", "f:metadata", "f:annotations") or {}
     return not manager.startswith("kubectl") and any(mark in annotations for mark in _TOOL_MARKS)
 
 
@@ -110,12 +110,6 @@ def _spec_fields(entry: Object) -> Mapping[str, Any]:
 
 def _last_applied_spec(resource: Object) -> Any:
     try:
-        return _value_at(decode_json(annotation(resource, _LAST_APPLIED) or "{}"), ("spec",))
+        return value_at(decode_json(annotation(resource, _LAST_APPLIED) or "{}"), "spec")
     except ValueError:
         return None  # kubectl cannot apply a manifest over a damaged annotation either
-
-
-def _value_at(value: Any, path: _Path) -> Any:
-    for name in path:
-        value = value.get(name) if isinstance(value, Mapping) else None
-    return value

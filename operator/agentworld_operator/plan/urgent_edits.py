@@ -11,6 +11,7 @@ from typing import Any
 
 from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
 from agentworld_core.manifests.fields import as_manifest
+from agentworld_operator.resources.objects import value_at
 
 Spec = Mapping[str, Any]
 Edit = Callable[[Spec], Spec]
@@ -97,10 +98,7 @@ def _entries(spec: Spec, path: str) -> list[Spec]:
 
 
 def _value_at(spec: Any, path: str) -> Any:
-    """Return the value of a field in a spec that may be invalid, or None if it is not set."""
-    for name in path.split("."):
-        spec = spec.get(name) if isinstance(spec, Mapping) else None
-    return spec
+    return value_at(spec, *path.split("."))
 
 
 def _with_value(spec: Spec, path: str, value: Any) -> Spec:

@@ -189,10 +189,11 @@ class Applier:
                     await self.try_patch(live, {"metadata": patch})
 
     async def annotate(self, live: Object, changes: Mapping[str, str]) -> Object:
-        """Set annotations on an object unless it already has them, and return the object as stored."""
+        """Set annotations on an object unless it has them, and return it as stored. An empty value removes one."""
         if all(annotation(live, key) == value for key, value in changes.items()):
             return live
-        return await self.patch(live, {"metadata": {"annotations": dict(changes)}})
+        annotations = {key: value or None for key, value in changes.items()}
+        return await self.patch(live, {"metadata": {"annotations": annotations}})
 
     async def patch(self, live: Object, patch: Mapping[str, Any]) -> Object:
         """Apply a JSON merge patch to an object and return the result. Raise KubernetesError if that fails."""

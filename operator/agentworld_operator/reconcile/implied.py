@@ -7,6 +7,7 @@ shows survives the deletion of its resource. If the write is refused, ``status.u
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Mapping
 from typing import Any
 
 from agentworld_control.membership_result import MembershipResult
@@ -45,17 +46,18 @@ async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
         stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, planned))
         record = records.get(("Validator", planned.name))
         if stored is not None and record is not None and record.is_missing_from(planned.metadata):
-            # A field that we have applied would be removed by our next apply, so the edits come back in a patch.
-            metadata = {
-                "resourceVersion": stored["metadata"]["resourceVersion"],
-                "annotations": {EDITS_RESTORED: "true"},
-            }
-            await scope.applier.try_patch(stored, {"metadata": metadata, "spec": edited_fields(planned)})
+            await restore_edits(scope, stored, edited_fields(planned))
         # If we have just changed the Validator, the snapshot is outdated. The next reconcile compares it.
         elif stored is not None and stored is scope.snapshot.raw_validators.get(planned.name):
             validator = next(item for item in scope.snapshot.validators if item.name == planned.name)
             overruled += [f"Validator {validator.name} {path}" for path in changed_fields(validator.spec, planned.spec)]
     return tuple(overruled)
+
+
+async def restore_edits(scope: WorldScope, stored: Object, fields: Mapping[str, Any]) -> None:
+    """Give a generated Validator its recorded edits. This is a patch, because our next apply would remove an apply."""
+    metadata = {"resourceVersion": stored["metadata"]["resourceVersion"], "annotations": {EDITS_RESTORED: "true"}}
+    await scope.applier.try_patch(stored, {"metadata": metadata, "spec": fields})
 
 
 def _with_stored_generation(scope: WorldScope, key: MembershipKey) -> MembershipKey:

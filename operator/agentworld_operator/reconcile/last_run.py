@@ -97,6 +97,5 @@ def _read(scope: WorldScope, node: NodePlan, key: str) -> str:
 
 
 async def _write(scope: WorldScope, node: NodePlan, key: str, value: str) -> None:
-    secret = scope.applier.get_owned("Secret", key_dir_secret(node.name))
-    if secret is not None and annotation(secret, key) != value:
-        await scope.applier.try_patch(secret, {"metadata": {"annotations": {key: value or None}}})
+    if secret := scope.applier.get_owned("Secret", key_dir_secret(node.name)):
+        await scope.applier.try_annotate(secret, {key: value})

@@ -27,7 +27,7 @@ from agentworld_core.planning.replicas import build_replica
 from agentworld_core.planning.topology import IMPLIED_LABEL, plan_world
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
-from agentworld_operator.plan.edits import EDITS_RESTORED, EditRecord, edited_fields, read_records, record_secret
+from agentworld_operator.plan.edits import EditRecord, edited_fields, read_records, record_secret
 from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.keys import SPEC_GENERATION
 from agentworld_operator.plan.sinks import Reference
@@ -38,6 +38,7 @@ from agentworld_operator.reconcile.bucket import describe_bucket_error, read_res
 from agentworld_operator.reconcile.declaration import LATEST, declared_hash
 from agentworld_operator.reconcile.events import WARNING, post_world_event
 from agentworld_operator.reconcile.former_worlds import check_before_genesis, has_passed_check
+from agentworld_operator.reconcile.implied import restore_edits
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     INSTANCE,
@@ -223,8 +224,7 @@ async def _create_replicas(scope: WorldScope, replicas: Sequence[Validator]) -> 
         stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, replica))
         record = records.get(("Validator", replica.name))
         if stored is not None and record is not None and record.is_missing_from(metadata_of(stored)):
-            metadata = {"annotations": {EDITS_RESTORED: "true"}}
-            await scope.applier.try_patch(stored, {"metadata": metadata, "spec": record.fields})
+            await restore_edits(scope, stored, record.fields)
 
 
 def _reject_handoff(world: str, cause: str) -> AdoptionResult:
