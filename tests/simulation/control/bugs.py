@@ -85,7 +85,7 @@ BUGS = [
     Bug("forgets a problem with its nodes", ("KNOWN",), lambda p: p.setattr(results, "read_problems", lambda _: ())),
     Bug(
         "restores only the declared replicas",
-        ("RESTORED",),
+        ("RESTORED", "KEYS"),  # if the declared replicas are no quorum, the restore is refused and no key returns
         lambda p: p.setattr(RestorePoint, "list_members", lambda *_: []),
     ),
 ]

@@ -128,6 +128,12 @@ def test_planted_bug_is_detected(bug: Bug) -> None:
 
 
 @pytest.mark.long
+def test_a_restore_that_leaves_out_one_member_is_detected() -> None:
+    (bug,) = [bug for bug in BUGS if "RESTORED" in bug.breaks]
+    assert simulate(5, bug, steps=[("restore-from", 1)]).invariant == "RESTORED"
+
+
+@pytest.mark.long
 def test_a_failure_shrinks_to_a_few_steps() -> None:
     _, found = SIMULATOR.search(BUGS[0])
     steps, outcome = shrink(found.seed, BUGS[0])
