@@ -47,24 +47,6 @@ RUN /opt/build/bin/hatchling build --target wheel --directory /wheels \
  && /opt/build/bin/uv pip install --offline --no-deps --python /opt/agent-world/bin/python --prefix /opt/code /wheels/*.whl \
  && rm -f /opt/code/.lock
 
-# Build the optional Rust extension, which speeds up nodes. Only this stage installs Rust. On Debian 12, a recent enough
-# version is packaged as cargo-web. Removing it again is much faster than storing a layer of over 1 GB.
-FROM builder AS native
-ARG NATIVE=yes
-COPY native native
-RUN mkdir /opt/native \
- && if [ -z "$NATIVE" ]; then exit; fi \
- && apt-get update -qq \
- && compilers="gcc libc6-dev $(apt-cache show cargo-web >/dev/null 2>&1 && echo cargo-web || echo cargo)" \
- && apt-get install -y -qq --no-install-recommends $compilers >/dev/null \
- && export PATH="/opt/build/bin:$PATH" ${PIP_CERT:+CARGO_HTTP_CAINFO="$PIP_CERT"} \
- && pip wheel --no-build-isolation --wheel-dir /wheels ./native \
- && pip --python /opt/agent-world/bin/python install --prefix /opt/native /wheels/*.whl \
- && apt-get purge -y -qq --autoremove -o APT::AutoRemove::SuggestsImportant=false \
-      -o APT::AutoRemove::RecommendsImportant=false $compilers >/dev/null \
- && rm -rf native/target ~/.cargo /var/cache/apt /var/lib/apt/lists \
- || { echo "nodes do without this package: --build-arg NATIVE= leaves it out"; exit 1; }
-
 FROM builder AS installer
 COPY hack/image-dependencies hack/pip_settings.py hack/
 
@@ -96,7 +78,6 @@ WORKDIR /tmp
 
 FROM runtime AS node
 COPY --from=node-dependencies /opt/agent-world /opt/agent-world
-COPY --from=native /opt/native /opt/agent-world
 COPY --from=code /opt/code /opt/agent-world
 ENTRYPOINT ["tini", "--", "agentworld"]
 

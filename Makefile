@@ -122,19 +122,17 @@ check: setup ## Lint, types and the quick tests
 	@hack/stages static test
 
 .PHONY: lint
-lint: setup ## Style, formatting, import contracts, clippy, generated files
+lint: setup ## Style, formatting, import contracts, generated files
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/python hack/generate-resources --check
 	@$(BIN)/python hack/generate-docs --check
-	@hack/rust lint
 
 .PHONY: format
 format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/ruff check --fix
 	@$(BIN)/ruff format
-	@hack/rust format
 	@$(BIN)/python hack/generate-resources
 	@$(BIN)/python hack/generate-docs
 

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
@@ -26,23 +26,15 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: hack/setup node .venv
-      - run: hack/release wheel
-      - name: Check that the wheel installs and loads
-        run: |
-          .venv/bin/pip install --no-index --force-reinstall dist/*/*.whl
-          .venv/bin/python -c 'import agentworld_native'
       - run: hack/release images
-        if: runner.os == 'Linux'
       - name: Check that the images start, because no other workflow runs them on arm64
-        if: runner.os == 'Linux'
         run: |
           run() { docker run --rm --pull never --network none --read-only --tmpfs /tmp "$@"; }
           version=${GITHUB_REF_NAME#v}
           run "localhost/agent-world/operator:$version" --version
           run "localhost/agent-world/node:$version" version
           run --entrypoint python "localhost/agent-world/node:$version" \
-            -c 'import agentworld_native, agentworld_node.node, wasmtime'
+            -c 'import agentworld_node.node, wasmtime'
       - uses: actions/upload-artifact@v6
         with:
           name: build-${{ matrix.runner }}

@@ -181,7 +181,7 @@ class Cluster:
         output = self.shell(f"{stubs}\n{commands}")
         expected = ["kind export kubeconfig"]
         for target, image in IMAGES.items():
-            expected += [f"docker build --target {target} --build-arg NATIVE= -t {image} ."]
+            expected += [f"docker build --target {target} -t {image} ."]
             expected += [f"kind load docker-image {image}"]
         calls = [line for line in output.splitlines() if line.startswith(("docker ", "kind "))]
         assert calls == expected, f"README.md must build and load the images of the chart: {calls} != {expected}"

@@ -141,8 +141,8 @@ build_editable = build_wheel
 
 @pytest.fixture
 def checkout(tmp_path):
-    """A project with our setup scripts, tiny packages, and a stand-in for Rust."""
-    for directory in ("hack", "requirements", "native/src", "rust"):
+    """A project with our setup scripts and tiny packages."""
+    for directory in ("hack", "requirements"):
         (tmp_path / directory).mkdir(parents=True)
     for name in ("setup", "uv", "pip_settings.py"):
         shutil.copy(ROOT / "hack" / name, tmp_path / "hack")
@@ -152,45 +152,26 @@ def checkout(tmp_path):
         "requirements/build.lock": wheel("builder", {}),
         "requirements/test.lock": wheel("sample", {}),
         "requirements/dev.lock": wheel("sample", {}) + wheel("mypy", {"mypy-1.data/scripts/mypy": "#!/bin/sh\n"}),
-        "rust/cargo": "#!/bin/sh\necho cargo 1",
-        **dict.fromkeys(["pyproject.toml", "native/pyproject.toml"], BUILD_SYSTEM),
-        **dict.fromkeys(["backend.py", "native/backend.py"], BACKEND),
-        **dict.fromkeys(["native/Cargo.toml", "native/Cargo.lock", "native/src/lib.rs"], ""),
+        "pyproject.toml": BUILD_SYSTEM,
+        "backend.py": BACKEND,
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
-    (tmp_path / "rust/cargo").chmod(0o755)
-    write_wheel(tmp_path, "agent_world", {"agentworld_util/extras.py": "native_notice = str"})
-    write_wheel(tmp_path / "native", "agent_world_native", {"agentworld_native/__init__.py": ""})
+    write_wheel(tmp_path, "agent_world", {})
     return tmp_path
 
 
 def set_up(checkout, lock, *, status=0, **variables):
     variables |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": "wheels", "UV_OFFLINE": "1", "PYTHON": sys.executable}
-    done = run([checkout / "hack/setup", lock, ".venv"], checkout, PATH=f"{checkout}/rust:/usr/bin:/bin", **variables)
+    done = run([checkout / "hack/setup", lock, ".venv"], checkout, PATH="/usr/bin:/bin", **variables)
     assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
-def has_native(checkout):
-    return any(checkout.glob(".venv/lib/*/site-packages/agentworld_native"))
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("broken", ["rust/cargo", "native/backend.py"])
-def test_quick_tests_neither_add_nor_remove_the_rust_extension_unless_it_is_outdated(checkout, broken):
+def test_setup_of_the_quick_tests_keeps_the_development_environment(checkout):
     assert "uv failed" not in set_up(checkout, "test")
-    assert not has_native(checkout)
-    assert "compiling" in set_up(checkout, "dev")
-    (checkout / "native/src/lib.rs").write_text("edited")
-    assert "compiling" in set_up(checkout, "test")
-
-    (checkout / broken).write_text("#!/bin/sh\nexit 1")
-    assert set_up(checkout, "test") + set_up(checkout, "dev") == ""
-    assert has_native(checkout)
-    (checkout / "native/src/lib.rs").write_text("edited again")
-    assert "removing the outdated" in set_up(checkout, "test")
-    assert not has_native(checkout)
+    assert "requirements/dev.lock" in set_up(checkout, "dev")
     assert set_up(checkout, "test") + set_up(checkout, "dev") == ""
 
 

@@ -24,12 +24,7 @@ VERSION = tomllib.loads(read("pyproject.toml"))["project"]["version"]
 def test_all_packages_have_the_same_version() -> None:
     """hack/release tags the images with the Python package's version, and the chart pulls them by its appVersion."""
     chart = yaml.safe_load(read("charts/agent-world/Chart.yaml"))
-    crate = tomllib.loads(read("native/Cargo.toml"))["package"]
-    locked_crates = {package["name"]: package for package in tomllib.loads(read("native/Cargo.lock"))["package"]}
     versions = {
-        "native/pyproject.toml": tomllib.loads(read("native/pyproject.toml"))["project"]["version"],
-        "native/Cargo.toml": crate["version"],
-        "native/Cargo.lock": locked_crates[crate["name"]]["version"],
         "Chart.yaml version": chart["version"],
         "Chart.yaml appVersion": chart["appVersion"],
         "clients/typescript/package.json": json.loads(read("clients/typescript/package.json"))["version"],

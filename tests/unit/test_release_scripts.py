@@ -12,8 +12,6 @@ from tests.unit.test_project_files import VERSION, read
 VERSION_FIELDS = [
     ("charts/agent-world/Chart.yaml", "version"),
     ("charts/agent-world/Chart.yaml", "appVersion"),
-    ("native/pyproject.toml", "version"),
-    ("native/Cargo.toml", "version"),
     ("clients/typescript/package.json", "version"),
 ]
 

@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Add the tools and kernel settings that the tests need. The runner has Docker, Go, Node.js and Rust.
+description: Add the tools and kernel settings that the tests need. The runner has Docker, Go and Node.js.
 
 runs:
   using: composite
@@ -14,7 +14,6 @@ runs:
         init-shell: none
     - shell: bash
       run: |
-        rustup component add clippy rustfmt
         sudo apt-get update
         sudo apt-get install --yes --no-install-recommends nftables zsh debian-archive-keyring
         # Ubuntu restricts unprivileged user namespaces, in which the fault injection tests run.
