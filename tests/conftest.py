@@ -17,7 +17,6 @@ import hypothesis
 import pytest
 
 from agentworld_client.access.credentials import set_endpoint_finder
-from agentworld_core import native
 
 pytest_plugins = [
     "tests.areas",
@@ -30,15 +29,6 @@ TESTS = Path(__file__).parent
 
 QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
 """`make test` runs the tests of these directories unless they are marked slow or long."""
-
-RERUN_WITH_NATIVE = (
-    "tests/simulation/",
-    "tests/integration/test_local_world.py",
-    "tests/integration/test_readme.py",
-    "tests/unit/generated/",
-    "tests/unit/sandbox/",
-)
-"""These tests execute whole worlds or modules, for which the native package replaces much of the code."""
 
 NEED_THE_USERS_CACHE = ("tests/cluster/", "tests/e2e/", "tests/install/", "tests/integration/test_bench.py")
 """These tests find the local cluster, or the caches of pip and Go, in the user's cache directory."""
@@ -107,18 +97,6 @@ def no_owner_access_left() -> Iterator[None]:
     set_endpoint_finder(None)
 
 
-@pytest.fixture(scope="module", params=["Python"] if native.library is None else ["Python", "native"])
-def with_and_without_native(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Run a module's tests twice, without and with the Rust extension, which must not change any result.
-
-    If the extension is not installed, the tests run once, and `tests/unit/core/test_native.py` reports that.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        if request.param == "Python":
-            patch.setattr(native, "library", None)
-        yield
-
-
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run each test that takes `sim_seed` once per seed. The seed becomes part of the test id."""
     if "sim_seed" in metafunc.fixturenames:
@@ -168,8 +146,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("slow")  # so that `-m "not slow"` leaves out long tests too
         elif kind in QUICK_BY_DEFAULT and not item.get_closest_marker("slow"):
             item.add_marker(pytest.mark.quick(by_default=True))
-        if item.nodeid.startswith(RERUN_WITH_NATIVE) and "with_and_without_native" not in item.fixturenames:
-            item.add_marker("rerun_with_native")
         if kind in TIME_LIMITS:
             item.add_marker(kind)
             if item.get_closest_marker("timeout") is None:

@@ -1,25 +1,16 @@
 """A pytest plugin that lets a second run leave out the tests that have passed in a first one.
 
 `make test-all` uses it to continue after `make test`. Markers alone could not do that: a quick test that was skipped in
-the first run, for example for lack of Rust, would then never run at all.
+the first run, for example for lack of Node.js, would then never run at all.
 
 To continue after a `make test` of your own, run `make test-all SKIP_PASSED=build/passed-tests.txt`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
 from pathlib import Path
 
 import pytest
-
-from agentworld_core import native
-
-
-def record_of(test_id: str, keywords: Container[str]) -> str:
-    """Return the line that records a test. With the marker `rerun_with_native`, it includes the configuration."""
-    is_native_run = "rerun_with_native" in keywords and native.library is not None
-    return f"{test_id} with the native package" if is_native_run else test_id
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -46,11 +37,10 @@ class Recorder:
         path.unlink(missing_ok=True)  # an interrupted run must not leave the results of an earlier one
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        record = record_of(report.nodeid, report.keywords)
         if not report.passed:
-            self._passed.discard(record)
+            self._passed.discard(report.nodeid)
         elif report.when == "call":
-            self._passed.add(record)
+            self._passed.add(report.nodeid)
 
     def pytest_sessionfinish(self) -> None:
         self._path.write_text("".join(f"{test_id}\n" for test_id in sorted(self._passed)), encoding="utf-8")
@@ -66,7 +56,7 @@ class Deselector:
             raise pytest.UsageError(f"--skip-passed: {error}; `make test` writes this file") from None
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
-        passed = {item for item in items if record_of(item.nodeid, item.keywords) in self._passed}
+        passed = {item for item in items if item.nodeid in self._passed}
         config.hook.pytest_deselected(items=list(passed))
         items[:] = [item for item in items if item not in passed]
 

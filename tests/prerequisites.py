@@ -7,11 +7,6 @@ import sys
 
 import pytest
 
-from agentworld_core import native
-
-NO_NATIVE = f"agent-world-native {native.why_unused}; run `make setup`, with Rust 1.88 or newer installed"
-
-needs_native = pytest.mark.skipif(native.library is None, reason=NO_NATIVE)
 needs_nodejs = pytest.mark.skipif(
     shutil.which("node") is None,
     reason="Node.js 20 or newer is not on the PATH; install it, for example with `apt-get install nodejs`",

@@ -44,16 +44,6 @@ def _requirement_for(source: dict[str, Any], extra: str) -> str:
     return f'"agent-world[{extra}] @ {url}"'
 
 
-def native_notice() -> str:
-    """Return a notice that explains why the Rust extension is unused and how to install it, or "" if it is in use."""
-    from agentworld_core.native import why_unused
-
-    if not why_unused:
-        return ""
-    command = f"build it in a checkout of agent-world (requires Rust): {pip_install()} --force-reinstall ./native"
-    return f"agent-world-native {why_unused}, so nodes use more CPU; {command}"
-
-
 def libp2p_notice() -> str:
     """Return a notice that libp2p is missing, with the command that installs it, or "" if it is installed."""
     if find_spec("libp2p"):

@@ -207,7 +207,7 @@ def find_deepest_recursion(live_values: int, call: Call) -> str:
 
 
 class _RecordingSandbox:
-    """Records the fuel of each call. It has no speculative calls, so the kernel makes each call at its turn."""
+    """Records the fuel of each call."""
 
     def __init__(self, sandbox: WasmSandbox):
         self.check, self.has, self.load, self._call = sandbox.check, sandbox.has, sandbox.load, sandbox.call

@@ -46,8 +46,6 @@ from tests.compat.conftest import (
 from tests.unit.cli.test_cli import invoke
 from tests.unit.node.maintenance.data_dirs import files_below
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 STATE_ROOTS = {
     RELEASE: "5e245fd7f8407662bd5d4bd712f6d72fc6e153d721a5e13a7966f8127ea07261",
     RELEASE_2: "6f56b2fd80cbde8976511a483acef348f62cc702316fdfdd7daa2d231f08d6e2",

@@ -18,7 +18,6 @@ def sandbox():
     return WasmSandbox()
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.slow] if name in SLOW else []) for name in CASES]
 )

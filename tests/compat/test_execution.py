@@ -13,7 +13,6 @@ import sys
 import pytest
 
 from agentworld.modules import engine
-from agentworld_core import native
 from agentworld_core.codec import encode
 from tests.bench.processes import build_environment
 from tests.compat import execute_blocks as program
@@ -53,25 +52,22 @@ def release(tmp_path_factory):
         child.kill()
 
 
-def compare(blocks, release, monkeypatch):
+def compare(blocks, release):
     encodings = [encode(blocks[0].genesis), *(encode(block.bundle) for block in blocks)]
     expected = release(encodings)
     assert program.execute_blocks(encodings) == expected
     assert len(expected) == len(blocks)
-    if native.library is not None:
-        monkeypatch.setattr(native, "library", None)
-        assert program.execute_blocks(encodings) == expected, "the results differ without the Rust extension"
 
 
 @pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 51, few=0, some=len(NEWEST_SCENARIOS)))
-def test_generated_worlds_have_the_results_of_the_release(seed, release, monkeypatch):
+def test_generated_worlds_have_the_results_of_the_release(seed, release):
     scenarios = [*NEWEST_SCENARIOS, *SCENARIOS]
-    compare(list(generate_blocks(seed, engine(), scenarios[seed % len(scenarios)])), release, monkeypatch)
+    compare(list(generate_blocks(seed, engine(), scenarios[seed % len(scenarios)])), release)
 
 
 @pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 18, few=0, some=3))
-def test_generated_crowds_have_the_results_of_the_release(seed, release, monkeypatch):
+def test_generated_crowds_have_the_results_of_the_release(seed, release):
     blocks = list(generate_crowd(seed, engine(), version=VERSION))
     codes = {receipt.code for block in blocks for receipt in block.execution.receipts}
     assert codes >= {"", "denied"}
-    compare(blocks, release, monkeypatch)
+    compare(blocks, release)

@@ -46,7 +46,6 @@ def gateway(unpacked: Path, tokens: dict[str, str]) -> Iterator[str]:
 
 
 @pytest.mark.quick
-@pytest.mark.usefixtures("with_and_without_native")
 async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: Path) -> None:
     extract(RELEASE_3 / "protected.tar.xz", tmp_path)
     source = DataDirSource(tmp_path / "world")

@@ -54,7 +54,6 @@ def read_keys(world: Path) -> list[bytes]:
 
 
 @pytest.mark.quick
-@pytest.mark.usefixtures("with_and_without_native")
 async def test_data_directory_is_intact_and_replays_with_the_same_report(
     recording: Path, recorded: dict[str, Any], unpacked: Path
 ) -> None:

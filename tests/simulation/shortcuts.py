@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_core import codec, native, signing
+from agentworld_core import codec, signing
 from agentworld_core.consensus import certificates
 from agentworld_core.hashing import digest
 from agentworld_core.ledger import validate
@@ -46,8 +46,6 @@ def install(replace: Callable[[Any, str, Any], None]) -> None:
     for name, module in list(sys.modules.items()):
         if name.startswith("agentworld") and "verify_bytes" in vars(module):
             replace(module, "verify_bytes", verify_quickly)
-    # The Rust extension accepts only real signatures.
-    replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))
     replace(certificates, "verify", functools.lru_cache(CACHE_SIZE)(signing.verify))
     encode = functools.lru_cache(CACHE_SIZE)(codec.encode)
     for module in (certificates, mempool, node, chain, oracles, adversary):

@@ -8,9 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core import native
-from tests.passed_tests import record_of
-
 ROOT = Path(__file__).parents[2]
 SAMPLE = """
 import os, pytest
@@ -49,11 +46,3 @@ def test_second_run_selects_only_the_tests_that_have_not_passed(tmp_path, proces
     nothing_left = run_pytest(tmp_path, "second", "-n", processes, "--skip-passed=passed", "-k", "test_passes")
     assert (nothing_left.returncode, "PASSED" in nothing_left.stdout) == (0, False)
     assert run_pytest(tmp_path, "second", "--skip-passed=missing").returncode == pytest.ExitCode.USAGE_ERROR
-
-
-@pytest.mark.parametrize(("markers", "runs_again"), [({"rerun_with_native"}, True), (set(), False)])
-def test_only_marked_tests_run_again_with_the_native_package(monkeypatch, markers, runs_again):
-    monkeypatch.setattr(native, "library", None)
-    without_native = record_of("test_a", markers)
-    monkeypatch.setattr(native, "library", object())
-    assert (record_of("test_a", markers) != without_native) == runs_again

@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 
 # The modules that `agentworld_core` may import. Unlike a denylist, an allowlist cannot miss a new module.
 CORE_MAY_IMPORT = frozenset({
-    "__future__", "abc", "agentworld_core", "agentworld_native", "ast", "base64", "binascii", "bisect", "blake3",
+    "__future__", "abc", "agentworld_core", "ast", "base64", "binascii", "bisect", "blake3",
     "cbor2", "collections", "contextlib", "copy", "cryptography", "dataclasses", "enum", "fractions", "functools",
     "hashlib", "heapq", "hmac", "ipaddress", "itertools", "json", "keyword", "math", "nacl", "operator", "re",
     "string", "struct", "types", "typing", "typing_extensions", "unicodedata", "zlib",

@@ -48,7 +48,7 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
-from agentworld_core.world.actions import verify_envelopes_natively
+from agentworld_core.world.actions import select_valid
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_util.engine import engine_name
 from agentworld_util.fetch_ahead import fetch_ahead
@@ -442,7 +442,7 @@ def verifying_ahead(bundles: Sequence[BlockBundle], world_id: str) -> Iterator[I
     thread = ThreadPoolExecutor(1, thread_name_prefix="agentworld-signatures")
     try:
         futures: list[Future[list[str]] | None] = [
-            thread.submit(verify_envelopes_natively, actions, world_id, ()) if len(actions) >= _MIN_ACTIONS else None
+            thread.submit(select_valid, actions, world_id) if len(actions) >= _MIN_ACTIONS else None
             for actions in (bundle.batch.actions for bundle in bundles)
         ]
         yield (None if future is None else frozenset(future.result()).__contains__ for future in futures)

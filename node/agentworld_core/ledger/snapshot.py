@@ -112,7 +112,6 @@ def restore_snapshot(manifest: SnapshotManifest, fetch: Fetch) -> Tree:
             )
         if any(key >= next_key for key, next_key in pairwise((last_key, *chunk.keys))):
             raise MalformedEncoding("must be in ascending order", field="keys")
-        # The Rust extension copies the entries. If all chunks were decoded first, the state would be in memory twice.
         tree, last_key = tree.update(dict(zip(chunk.keys, chunk.values, strict=True))), chunk.keys[-1]
     if tree.root != manifest.state_root:
         raise StateMismatch(f"the chunks hash to {tree.root}", field="state_root", value=manifest.state_root)

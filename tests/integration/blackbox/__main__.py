@@ -1,8 +1,7 @@
 """`make blackbox` and `make handover`: inject faults into a world of real processes, and check the recorded history.
 
-``--code`` makes every second node load its Python modules from another directory. With ``--code tests/without_native``,
-these nodes run without the Rust extension. With ``--rules 1 --code ../release/node``, they run from the checkout of a
-release that supports protocol version 1.
+``--code`` makes every second node load its Python modules from another directory. With
+``--rules 1 --code ../release/node``, they run from the checkout of a release that supports protocol version 1.
 
 `make handover` exits with code 0 even if a target is missed, because other load on the machine can cause that.
 """

@@ -41,7 +41,7 @@ def inside(folder: Path) -> list[Path]:
 @with_each_load
 async def test_short_run_with_faults_has_no_violations(tmp_path: Path, pause: str) -> None:
     options = {"--seed": "3", "--kinds": SHORT, "--clients": "3", "--patience": "120", "--folder": str(tmp_path)}
-    options |= {"--gateways": "1", "--code": "tests/without_native", "--pause": pause}
+    options |= {"--gateways": "1", "--pause": pause}
     process = await start("--once", *itertools.chain.from_iterable(options.items()))
     said = (await process.communicate())[0].decode()
     print(said)

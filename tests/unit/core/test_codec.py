@@ -14,8 +14,6 @@ from agentworld_core.errors import MalformedEncoding, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope, Directory, KeyEntry, KeySignature, Member, Revocation, Vote
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 HASH = content_id(b"x")
 
 

@@ -11,8 +11,6 @@ from agentworld_core.codec import decode, decode_value
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import Actions
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 @pytest.mark.parametrize("parse", [decode_value, lambda data: decode(Actions, data)], ids=["value", "message"])
 def test_a_map_with_colliding_keys_is_refused_before_it_is_built(parse: Callable[[bytes], object]) -> None:

@@ -34,8 +34,6 @@ from tests.unit.core.ledger.chains import Chain, make_genesis, make_head
 from tests.unit.core.test_codec import action
 from tests.unit.core.world.agents import register
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "10", "9", "😀")
 
 

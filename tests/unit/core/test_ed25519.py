@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_core import native, signing
+from agentworld_core import signing
 from agentworld_core.signing import COFACTORED, openssl_accepts, strict, verify_bytes
 from tests.unit.node.material import signer
-
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
 _ORDER = 2**252 + 27742317777372353535851937790883648493
 _IDENTITY = (1).to_bytes(32, "little")
@@ -48,10 +46,9 @@ def test_verification_result_does_not_depend_on_the_library(
     name: str, quick: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not quick:
-        monkeypatch.setattr(signing, "_fast_verifier", lambda _library: None)
+        monkeypatch.setattr(signing, "_fast_verifier", lambda: None)
     *given, expected = SIGNATURES[name]
-    # The second verification finds the key in the cache of the Rust extension.
-    assert {verify_bytes(*given) for _ in range(2)} == {expected}
+    assert verify_bytes(*given) is expected
     if len(given[0]) == 32 and len(given[1]) == 64:
         assert openssl_accepts(*given) is expected
 
@@ -73,7 +70,7 @@ def test_library_that_accepts_more_than_openssl_is_not_used() -> None:
 
 @pytest.mark.slow
 def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert signing._fast_verifier(native.library) is not None
+    assert signing._fast_verifier() is not None
     asked: list[bytes] = []
 
     def refuse(_key: bytes, _signature: bytes, data: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Floats have one encoding, in the Python codec and in the Rust extension."""
+"""Floats have one encoding."""
 
 from __future__ import annotations
 
@@ -8,12 +8,9 @@ import struct
 
 import pytest
 
-from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, decode_without_floats, encode, encode_value
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import WorldEvent
-
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
 
 def test_every_finite_float_takes_eight_bytes_and_is_read_back_exactly():
@@ -23,8 +20,6 @@ def test_every_finite_float_takes_eight_bytes_and_is_read_back_exactly():
         data = b"\xfb" + struct.pack(">d", number)
         assert encode_value(number) == data
         assert repr(decode_value(data)) == repr(number)
-        if native.library is not None:  # a silent fallback to Python would make every float slow
-            assert (native.write_value(number, 0), native.read_value(data)) == (data, (number,))
 
 
 def test_negative_zero_is_written_as_zero():

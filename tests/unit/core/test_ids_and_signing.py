@@ -24,8 +24,6 @@ from agentworld_core.signing import (
     verify_each,
 )
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 SIGNER = Ed25519Signer(b"\x01" * 32)
 OTHER = Ed25519Signer(b"\x02" * 32)
 VOTE = Vote("w1", 1, 1, 0, 1, None, 1, "a", "0" * 32, b"")

@@ -29,8 +29,6 @@ from agentworld_core.signing import signed_bytes, verify_bytes
 from tests.unit.client.chain_source import ChainSource
 from wirespec.schema import all_messages
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 DOCS = Path(__file__).parents[3] / "docs" / "reference"
 FILE: dict[str, Any] = json.loads((DOCS / "wire-vectors.json").read_text(encoding="utf-8"))
 SCHEMA: dict[str, dict[str, Any]] = {entry["name"]: entry for entry in FILE["schema"]}

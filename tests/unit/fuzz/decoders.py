@@ -15,12 +15,9 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from agentworld_client.bucket.block_segment import PackedBlock, compress, decode_segment, encode_segment
 from agentworld_client.bucket.layout import Head, SegmentName, encode_head, parse_head
 from agentworld_client.formats.json_format import document
-from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
@@ -74,29 +71,6 @@ def only_typed_errors(call: Callable[[], Any]) -> Any:
         return None
 
 
-def same_without_native(call: Callable[[], Any]) -> Any:
-    """Return the result of the call or raise its error. Assert that this is the same without the Rust extension."""
-    if native.library is None:
-        return call()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(native, "library", None)
-        expected, _ = _outcome(call)
-    described, result = _outcome(call)
-    assert described == expected, "not the same without the native package"
-    if isinstance(result, AgentWorldError):
-        raise result
-    return result
-
-
-def _outcome(call: Callable[[], Any]) -> tuple[object, Any]:
-    """Return a comparable description of the call's result or error, and that result or error itself."""
-    try:
-        result = call()
-    except AgentWorldError as error:
-        return (type(error), error.as_dict()), error
-    return repr(result), result
-
-
 @functools.cache
 def decoders() -> dict[str, Decoder]:
     """Return all fuzz targets by name."""
@@ -112,7 +86,7 @@ def _messages(world: SmallWorld) -> list[Decoder]:
 
     def decoder_of(cls: type[Any], name: str, seeds: tuple[bytes, ...]) -> Decoder:
         def take(data: bytes) -> bytes:
-            value = same_without_native(lambda: decode(cls, data))
+            value = decode(cls, data)
             assert schema_number(data) == cls.SCHEMA_NUMBER
             if cls in checks:
                 only_typed_errors(lambda: checks[cls](value))
@@ -133,7 +107,7 @@ def _values(world: SmallWorld) -> list[Decoder]:
     data = tuple(encode_value(event.payload) for event in world.execution.events)
 
     def take_value(data: bytes) -> bytes:
-        return encode_value(same_without_native(lambda: decode_value(data)))
+        return encode_value(decode_value(data))
 
     def take_number(data: bytes) -> None:
         number = schema_number(data)

@@ -15,7 +15,6 @@ def decoder(request: pytest.FixtureRequest) -> Decoder:
     return decoders()[request.param]
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 def test_the_unmodified_seeds_are_accepted(decoder: Decoder) -> None:
     outcome = Outcome()
     for seed in decoder.seeds:

@@ -18,9 +18,7 @@ import pytest
 from agentworld.modules import engine
 from agentworld_client.events import index_of, keys_of
 from agentworld_client.formats.json_format import events_document
-from agentworld_core import native
 from agentworld_core.codec import decode, encode
-from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import governance_of
 from agentworld_core.ledger.journal import read_events
 from agentworld_core.ledger.snapshot import build_snapshot, restore_snapshot
@@ -84,12 +82,10 @@ class CountingSandbox:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_generated_block_satisfies_the_kernel_invariants(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_generated_block_satisfies_the_kernel_invariants(seed: int) -> None:
     reached: Counter[str] = Counter()
-    hashes = []
     for block in generate_blocks(seed, CountingSandbox(reached)):
         print(f"height {block.bundle.block.height}: {len(block.bundle.batch.actions)} actions")
-        hashes.append(block_hash_of(block.bundle.block))
         check_events(block)
         check_restored_validator(block)
         if read_rules(block.parent.tree) >= BOUNDED_STATE:
@@ -100,10 +96,6 @@ def test_every_generated_block_satisfies_the_kernel_invariants(seed: int, monkey
             reached["one by one"] += 1
         count_cases(block, reached)
     print(scenario_of(seed), dict(sorted(reached.items())))
-
-    if native.library is not None:
-        monkeypatch.setattr(native, "library", None)
-        assert block_hashes(seed) == hashes, "the blocks differ without the Rust extension"
 
     # Any one seed may miss a case by chance, so only the seeds of `make test-all` have to reach all of theirs.
     if seed < len(SCENARIOS):
@@ -179,7 +171,7 @@ def is_independent_of_block_boundaries(block: GeneratedBlock) -> bool:
 
 
 def check_actions_one_by_one(block: GeneratedBlock) -> None:
-    """Check that one step per action has the same outcome, so that no batch, cache or speculation changes a result."""
+    """Check that one step per action has the same outcome, so that no batch or cache changes a result."""
     chain, header = block.parent, block.bundle.block
     tree, receipts = chain.tree, []
     for action in block.bundle.batch.actions:

@@ -17,7 +17,6 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import NO_PEER
-from agentworld_core import native
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, StateMismatch, WrongWorld
 from agentworld_core.manifests.delivery_spec import RevocationSpec
@@ -79,15 +78,6 @@ class TestStartup:
         material.genesis_file.write_bytes(encode(forged))
         with pytest.raises(AgentWorldError, match="signature"):
             self.node(material)
-
-    async def test_unused_rust_extension_is_logged_once(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-    ) -> None:
-        monkeypatch.setattr(native, "why_unused", "is of another version")
-        async with memory_world(Material(tmp_path, validators=("v0",))):
-            pass
-        (message,) = [message for message in caplog.messages if native.why_unused in message]
-        assert "agent-world-native" in message
 
     async def test_locked_data_directory_and_missing_votes_are_reported_with_a_remedy(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))

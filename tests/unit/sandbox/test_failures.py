@@ -10,8 +10,6 @@ from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.wat import module, run
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 AT = 64
 END = 65536
 GLOBAL = f'(global (export "failure") i32 (i32.const {AT}))'

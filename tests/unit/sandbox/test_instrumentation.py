@@ -35,7 +35,6 @@ def outcome(sandbox, code, data=b"", *, limits=AMPLE, **options):
     return result.output, result.fuel_used
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 @pytest.mark.parametrize("seeds", SEEDS)
 def test_random_modules_have_the_results_and_the_fuel_of_the_engines_own_meter(sandbox, seeds):
     successes = 0
@@ -137,7 +136,6 @@ def test_a_module_cannot_refer_to_the_counters_or_to_the_labels_around_its_code(
         sandbox.check(module(f"{body} (i64.const 0)"), ("reduce",))
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 def test_exports_with_the_names_of_the_counters_have_no_effect(sandbox):
     names = (FUEL_EXPORT, STACK_EXPORT, instrumentation.REFUSED_PAGES_EXPORT, f"agentworld:{FUEL_EXPORT}")
     exports = " ".join(f'(export "{name}")' for name in names)
@@ -210,7 +208,6 @@ def recursion(kind: str, live_values: int) -> bytes:
     )
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 @pytest.mark.parametrize(("kind", "live_values"), [("i64", 0), ("i64", 20), ("f64", 3), ("f64", 20), ("f32", 500)])
 def test_a_recursion_ends_at_the_specified_depth_before_the_engines_stack_is_full(sandbox, kind, live_values):
     levels = (STACK_LIMIT - (FRAME_SLOTS + 2 + 1)) // (FRAME_SLOTS + 1 + live_values + 2)
@@ -223,7 +220,6 @@ def test_a_recursion_ends_at_the_specified_depth_before_the_engines_stack_is_ful
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("with_and_without_native")
 def test_a_recursion_reaches_the_specified_depth_although_the_compiler_keeps_many_values_in_each_frame():
     store = "(i32.store (i32.const {}) (i32.mul (local.get 0) (i32.const {})))"
     stores = " ".join(store.format(4 * index, 1_000_003 + 2 * index) for index in range(300))

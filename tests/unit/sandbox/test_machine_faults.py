@@ -109,11 +109,9 @@ def test_an_endless_recursion_on_a_thread_with_a_small_stack_fails_as_on_any_oth
 def test_a_read_near_the_recursion_limit_of_python_never_aborts_the_process_or_changes_the_result():
     output = run_program("""
         from types import SimpleNamespace
-        from agentworld_core import native
         from agentworld_core.hashing import content_id
         from agentworld_core.world.modules.sandbox import ModuleCall
         from tests.unit.sandbox.wat import wasm
-        native.library = None
         code = wasm('''(module (import "agentworld" "read" (func $read (param i32 i32 i32 i32) (result i32)))
           (memory (export "memory") 1) (func (export "alloc") (param i32) (result i32) (i32.const 0))
           (func (export "reduce") (param i32 i32) (result i64)

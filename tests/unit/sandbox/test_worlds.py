@@ -20,8 +20,6 @@ from tests.effort import few_of
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld
 from tests.unit.sandbox.test_examples import FOLDER
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 ACTORS = ("ada", "bob", "eve")
 
 

@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_core import native
-from agentworld_util.extras import libp2p_notice, native_notice, need_extra
+from agentworld_util.extras import libp2p_notice, need_extra
 
 Advice = Callable[..., str]
 
@@ -86,16 +85,6 @@ def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(
     _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
     command = shlex.split(libp2p_notice().partition(": ")[2])
     assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
-
-
-def test_missing_rust_extension_is_reported_with_an_install_command(
-    advice: Advice, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
-    monkeypatch.setattr(native, "why_unused", "is missing")
-    assert native_notice() == text_snapshot
-    assert native_notice().endswith(": pip install --force-reinstall ./native")
-    monkeypatch.setattr(native, "why_unused", "")
-    assert native_notice() == ""
 
 
 def test_pipx_environment_gets_a_pipx_command(advice: Advice) -> None:

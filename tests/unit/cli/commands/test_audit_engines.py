@@ -23,7 +23,7 @@ from agentworld_client.audit.export import export
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayUnreachable, VerificationFailed
-from agentworld_core import codec, native
+from agentworld_core import codec
 from agentworld_core.errors import StateMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import execute
@@ -241,7 +241,6 @@ class TestOwnFaults:
             raise fault
 
         archive = write_archive(tmp_path / "world.tar", a_chain())
-        monkeypatch.setattr(native, "library", None)
         monkeypatch.setattr(cbor2, "loads", fail)
         with pytest.raises(fault):
             codec.decode_value(b"\x81\x01")

@@ -35,8 +35,6 @@ from tests.unit.core.ledger.chains import (
 from tests.unit.core.membership.worlds import successor
 from tests.unit.core.world.agents import action, register, rekey, signer
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 HEIGHT = 5
 
 

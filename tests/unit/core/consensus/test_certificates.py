@@ -25,8 +25,6 @@ from agentworld_core.signing import sign
 from tests.unit.core.consensus.bench import FOUR, R, proposal, vote
 from tests.unit.core.membership.worlds import first_directory, signer, statement, successor, without_member
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 BODY = proposal("b", R(1, 0))
 VOTE = vote("a", R(1, 0), PREVOTE, BODY)
 

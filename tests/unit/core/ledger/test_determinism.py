@@ -34,8 +34,8 @@ for name in sorted(chain.blobs):
 """
 
 
-def _run(seed: str, *modules: str) -> str:
-    path = ":".join([str(ROOT / folder) for folder in (*modules, "node", "")])
+def _run(seed: str) -> str:
+    path = ":".join([str(ROOT / folder) for folder in ("node", "")])
     environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": path}
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], env=environment, cwd=ROOT, capture_output=True, text=True, check=False
@@ -45,7 +45,7 @@ def _run(seed: str, *modules: str) -> str:
 
 
 @pytest.mark.slow
-def test_blocks_and_blobs_do_not_depend_on_the_hash_seed_or_the_rust_extension():
-    one, other = _run("1"), _run("2", "tests/without_native")
+def test_blocks_and_blobs_do_not_depend_on_the_hash_seed():
+    one, other = _run("1"), _run("2")
     assert len(one.splitlines()) > 20
     assert one == other

@@ -40,8 +40,6 @@ from tests.unit.core.ledger.every_field import changes, hints, kinds_within
 from tests.unit.core.membership.worlds import signer, statement, successor
 from tests.unit.core.world.agents import action, register
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 def a_chain() -> Chain:
     """Return a chain of two blocks. The tests add a third with actions, a key revocation and a snapshot."""

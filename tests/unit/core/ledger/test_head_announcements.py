@@ -11,8 +11,6 @@ from agentworld_core.ledger.genesis import check_head
 from agentworld_core.messages import BlockBundle
 from tests.unit.core.ledger.chains import Chain, make_certificate, make_head, resign
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 def a_chain(height: int) -> Chain:
     chain = Chain()

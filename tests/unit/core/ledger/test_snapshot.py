@@ -15,8 +15,6 @@ from agentworld_core.messages import StateChunkRef
 from agentworld_core.world.tree import Tree
 from tests.effort import few_of
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 def a_state(count: int = 6_000, size: int = 200) -> Tree:
     return Tree.of({b"object/%05d" % number: b"%05d" % number * (size // 5) for number in range(count)})

@@ -51,8 +51,6 @@ from tests.unit.core.ledger.chains import (
 from tests.unit.core.membership.worlds import member, signed, signer, statement, successor, with_member
 from tests.unit.core.world.agents import action, register
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 def a_chain() -> Chain:
     chain = Chain()

@@ -43,8 +43,6 @@ from agentworld_core.world.payloads import refusal
 from agentworld_core.world.state import MAX_NONCE, MAX_PROTOCOL_VERSION
 from tests.unit.core.world.agents import WORLD, World, action, check_admission, empty_world, register, signer
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 GOOD = register("ada")
 
 

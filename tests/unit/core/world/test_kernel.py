@@ -28,8 +28,6 @@ from agentworld_core.world.state import (
 )
 from tests.unit.core.world.agents import World, action, empty_world, register, signer
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 
 def codes(receipts):
     return [receipt.code for receipt in receipts]

@@ -22,8 +22,6 @@ from agentworld_core.world.state import (
 )
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 NUMBERS = st.integers(0, 2**63 - 1)
 DATA = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**63) | st.text(max_size=5) | st.binary(max_size=5),

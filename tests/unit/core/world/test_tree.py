@@ -29,8 +29,6 @@ from agentworld_core.world.tree import (
     tree_from_sorted,
 )
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 # A small alphabet makes keys share prefixes and be prefixes of each other. Large values make leaves split early.
 KEYS = st.binary(min_size=1, max_size=8) | st.text("ab/", min_size=1, max_size=12).map(str.encode)
 VALUES = st.binary(max_size=40) | st.integers(300, 1500).map(bytes)

@@ -14,14 +14,12 @@ from agentworld_core.hashing import content_id
 from agentworld_core.world.errors import InvalidProof
 from agentworld_core.world.tree import StateProof, Tree, verify_proof
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
-
 KEYS = st.binary(min_size=1, max_size=6) | st.text("ab/", min_size=1, max_size=10).map(str.encode)
 CONTENTS = st.dictionaries(KEYS, st.integers(0, 1500).map(bytes), max_size=40)
 
 
 @pytest.fixture(scope="module")
-def large_tree(with_and_without_native):
+def large_tree():
     return Tree.of({b"agent/%04d" % number: b"value-%d" % number * 12 for number in range(800)})
 
 

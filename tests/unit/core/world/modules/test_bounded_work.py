@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -13,16 +12,14 @@ from hypothesis import strategies as st
 from agentworld_core.errors import Unsupported
 from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, TimedSandbox
 from agentworld_core.world.kernel import step
-from agentworld_core.world.modules import execution
-from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
+from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import glob_matches
-from agentworld_core.world.modules.sandbox import ModuleCall, SpeculativeResult
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import ObjectRecord
 from tests.unit.core.world.agents import WORLD, check_admission
-from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded
+from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld
 from tests.work import count_lines
 
 MANY_CALLS = {**LIMITS, "max_call_rate": 4096, "max_emits": 64}
@@ -128,7 +125,7 @@ def test_looking_up_a_new_kind_does_not_visit_every_pattern():
 # Looking ahead
 
 
-@pytest.mark.parametrize("max_batch", [0, 64], ids=["speculative calls", "batches"])
+@pytest.mark.parametrize("max_batch", [0, 64], ids=["single calls", "batches"])
 def test_looking_ahead_past_overridden_actions_is_linear_in_the_block(max_batch: int):
     def override(given: dict[str, Any]) -> Any:
         instead = {"kind": "lake.fish", "payload": {}}
@@ -146,29 +143,6 @@ def test_looking_ahead_past_overridden_actions_is_linear_in_the_block(max_batch:
         return lines
 
     assert lines_for(200) < 4.4 * lines_for(50)
-
-
-class WastefulSandbox(FakeSandbox):
-    """Makes speculative calls that use all of their fuel, and of which only the first can be used."""
-
-    speculative_fuel = 0
-
-    def call_in_a_row(
-        self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
-    ) -> Sequence[SpeculativeResult]:
-        wasted = [SpeculativeResult(b"another state", encoded({}), call.limits.fuel, None)] * (len(inputs) - 1)
-        self.speculative_fuel += sum(answer.fuel_used for answer in wasted)
-        return [SpeculativeResult(state, encoded({}), self.fuel, None), *wasted]
-
-
-def test_discarded_speculative_calls_have_a_fuel_limit():
-    sandbox = WastefulSandbox()
-    world = create_world(sandbox=sandbox)
-    after = [{"action_kinds": ["agent.move"], "stage": "post_action"}]
-    limits = {**MANY_CALLS, "max_gas": SYSTEM_LIMITS.max_gas}
-    world.install("lake", silent, kind="reducer", subscriptions=after, limits=limits)
-    assert set(world.codes(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(300)])) == {"ok"}
-    assert 0 < sandbox.speculative_fuel <= 2 * execution.STEP_FUEL
 
 
 # Admission
@@ -190,7 +164,6 @@ def test_the_error_remedy_for_an_unknown_kind_lists_a_bounded_number_of_patterns
 # Host calls
 
 
-@pytest.mark.usefixtures("with_and_without_native")
 def test_a_changed_object_is_encoded_only_once_however_often_modules_read_it():
     draft = create_world().draft()
     reader = StateReader(draft)

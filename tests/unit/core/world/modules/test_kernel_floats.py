@@ -12,7 +12,6 @@ from agentworld_core.world.modules.state_records import parse_receipt
 from agentworld_core.world.state import FLOATS
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, a_receipt, kinds, payload_of
 
-pytestmark = pytest.mark.usefixtures("with_and_without_native")
 STEER = {"action_kinds": ["boat.steer"], "stage": "post_action"}
 
 

@@ -73,7 +73,7 @@ def test_the_filters_for_the_events_of_one_action_stop_at_the_fuel_of_the_block(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_blocks")
-@pytest.mark.parametrize("max_batch", [0, 64], ids=["speculative calls", "batches"])
+@pytest.mark.parametrize("max_batch", [0, 64], ids=["single calls", "batches"])
 def test_looking_ahead_stops_evaluating_filters_at_the_fuel_of_the_block(max_batch: int):
     def lines_with(rules: int) -> int:
         world = create_world(rules=rules)
