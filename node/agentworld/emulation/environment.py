@@ -112,7 +112,6 @@ def create_builtins(import_local: Callable[[str], ModuleType | None]) -> dict[st
         "<is_integer>": floats.with_is_integer,
         "<member>": missing.get_member,
         "<power>": floats.power,
-        "<power with keywords>": floats.with_keywords,
         "<set>": sets.Set,
         "<set literal>": sets.create_literal,
         "<text method>": text.create_lookup(_load_text_methods),

@@ -83,8 +83,6 @@ def _rewrite(node: ast.AST) -> ast.AST | None:
             new = ast.Assign([target], _call("<power>", old_value, node.value))
         case ast.Call(func=ast.Name(id="sorted" | "min" | "max"), args=[items]) if not isinstance(items, ast.Starred):
             new = ast.Call(_load("<by rank>"), [node.func, items], node.keywords)
-        case ast.Call(func=ast.Name(id="pow"), keywords=[_, *_]):
-            new = ast.Call(_call("<power with keywords>", node.func), node.args, node.keywords)
         case ast.Call(func=ast.Attribute(attr=name)) if name in _VIEW_METHODS:
             new = _call("<view>", node)
         case ast.Attribute(ctx=ast.Load()):

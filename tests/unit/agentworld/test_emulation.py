@@ -23,7 +23,7 @@ HEAD = """\
 import bisect, copy, functools, heapq, itertools, json, math, statistics
 from collections import Counter, OrderedDict, deque, namedtuple
 from dataclasses import asdict, dataclass, replace
-from agentworld import chance, choice, on, rows, sha256
+from agentworld import chance, choice, on, random, rows, sample, sha256, shuffle
 
 table = rows("table")
 NUMBERS = [(n * 7919 % 4001 / 1000.3 - 1) * 10 ** (n % 4) / 100 for n in range(150)]
@@ -81,6 +81,10 @@ def joined(count):
         items = {number % 9 * 7} | items
     return items
 
+def shuffled(items):
+    shuffle(items)
+    return items
+
 def shown(find):
     try:
         return repr(find())
@@ -126,7 +130,7 @@ def test_random_expressions_give_the_same_results_as_in_a_module(tmp_path, seed)
     )
 
 
-def test_every_function_of_math_gives_the_same_digits_and_errors_as_in_a_module(tmp_path):
+def test_math_sums_and_draws_give_the_same_digits_and_errors_as_in_a_module(tmp_path):
     library = ast.parse((Path(scripts.__file__).parent / "library/math.py").read_bytes())
     names = {alias.name for node in library.body if isinstance(node, ast.ImportFrom) for alias in node.names}
     binary = {"atan2", "copysign", "fmod", "hypot", "isclose", "log", "nextafter", "pow", "remainder"}
@@ -135,10 +139,32 @@ def test_every_function_of_math_gives_the_same_digits_and_errors_as_in_a_module(
     for function in [*(f"math.{name}" for name in sorted(binary)), "(lambda x, y: abs(1.0 * x) ** y)"]:
         expressions.append(f"[shown(lambda: {function}(x, y)) for x in NUMBERS[:25] for y in NUMBERS[25:50]]")
         expressions.append(f"[shown(lambda: {function}(x, y)) for x in EDGES for y in EDGES]")
-    assert_same_as_module(tmp_path, expressions, fast=True)
+    assert_same_as_module(tmp_path, [*expressions, *SUMS, *DRAWS], fast=True)
+
+
+SUMS = [
+    "[sum(NUMBERS[first : first + count]) for first in range(100) for count in range(12)]",
+    "[sum(x * 10.0 ** (n % 40 - 20) if n % 5 else n for n, x in enumerate(NUMBERS[first:])) for first in range(150)]",
+    "[shown(lambda: sum([x, y, z])) for x in EDGES for y in EDGES for z in (0.1, 1, -1e300, 2**53 + 1)]",
+    "[shown(lambda: sum([0.1] * 10, start)) for start in [*EDGES, False, 0.0, 'a', None, []]]",
+    "[shown(lambda: sum(items)) for items in ([], [-0.0], {0.1, 1e16, -1e16}, {1, 2}, {0.1: 1}, 'a', [[1]], None)]",
+    "sum(1 / number for number in (1, 0))",
+]
+_SEQUENCES = ["[]", "[1]", "[1, 2]", "list(range(42))", "(1, 2, 3)", "'aéz'", "range(2**20)", "b'ab'", "{1: 2}", "3"]
+_DRAWS = [
+    *(f"chance({sides})" for sides in (1, 6, 2**32, 2**32 + 1, 2**70, 0, -1, True, False)),
+    *(call.format(items) for call in ("choice({})", "shuffled({})", "sample({}, 2)") for items in _SEQUENCES),
+    *["random()"] * 8,
+]
+DRAWS = [
+    "[" + ", ".join(f"shown(lambda: {call})" for call in random.Random(seed).sample(_DRAWS, len(_DRAWS))) + "]"
+    for seed in range(2)
+]
+"""Each draw continues the stream at another word of a block."""
 
 
 EXAMPLES = [
+    "pow(2.5, exp=0.3), pow(base=7, exp=5, mod=3)",
     "int(sum([0.1] * 10)), sum([0.1, 3, 1e16, 0.7, True], start=0.2)",
     "Counter(dict.fromkeys('abcdefghij', 0.1)).total()",
     "choice(list({f'n{n}' for n in range(500)} - {'n1'}))",

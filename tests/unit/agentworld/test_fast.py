@@ -374,11 +374,10 @@ def test_script_imports_a_local_file(tmp_path, place):
     assert "prices" not in sys.modules
 
 
-def test_encoding_without_the_rust_extension():
-    assert encoding._read_in_python(encoding._write_in_python({"bb": (1,), "a": None}, 4)) == ({"a": None, "bb": [1]},)
+def test_encoding_leaves_values_that_are_not_plain_data_to_the_kernel():
+    assert encoding.read(encoding.write({"bb": (1,), "a": None}, 4)) == {"a": None, "bb": [1]}
     deep = 1
     for _ in range(13):
         deep = [deep]
     values = (float("inf"), {1: 2}, 2**64, deep, deep[0], 0.5)
-    for write in (encoding._write_in_python, encoding.write):
-        assert [write(value, 4) is None for value in values] == [True] * 4 + [False] * 2
+    assert [encoding.write(value, 4) is None for value in values] == [True] * 4 + [False] * 2

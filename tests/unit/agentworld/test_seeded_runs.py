@@ -18,7 +18,6 @@ from agentworld.world import World
 from agentworld_cli.genesis_options import genesis_fields
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_sandbox.sandbox import WasmSandbox
 from tests.unit.core.manifests.samples import manifest
 
 pytestmark = pytest.mark.slow
@@ -142,22 +141,18 @@ def test_forks_continue_with_the_numbers_of_their_parent(tmp_path: Path) -> None
     assert not any(row in earlier for row in drawn(fork))
 
 
-def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_with_and_without_speculation(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def run() -> tuple[list[Any], str]:
-        world = World(write_dice(tmp_path), seed=7, strict=True)
+def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_in_a_fast_world(tmp_path: Path) -> None:
+    def run(*, fast: bool) -> list[Any]:
+        world = World(write_dice(tmp_path), seed=7, strict=True, fast=fast)
         ada, bob = world.agents(["ada", "bob"])
-        # Bob's actions are refused while he is away, so the counters that were predicted for the later ones are wrong.
         actions = [agent.action("dice.risk") for agent in (ada, bob) * 10]
         actions += [bob.action("agent.leave"), bob.action("dice.risk"), bob.action("agent.register", position=[0, 0])]
         actions += [agent.action("dice.risk") for agent in (ada, bob) * 10]
-        return [receipt.results or receipt.code for receipt in world.step(actions)], world.state_root
+        return [receipt.results or receipt.code for receipt in world.step(actions)]
 
-    outcomes, root = run()
+    outcomes = run(fast=False)
     assert 10 < outcomes.count("denied") < 30
-    monkeypatch.delattr(WasmSandbox, "call_in_a_row")
-    assert run() == (outcomes, root)
+    assert run(fast=True) == outcomes
 
 
 async def genesis_seed_of(seed: str) -> str:
