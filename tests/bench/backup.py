@@ -42,7 +42,7 @@ class Usage:
 def measure_backup(work_dir: Path, quick: bool) -> list[Result]:
     """Watch a town of each version, both at the same time, and then restore and verify 10,000 blocks with each.
 
-    Building the peer at the first run needs Rust and the git history.
+    The peer comes from the git history.
     """
     ours = Version(name="this version", parameters=NEW_WORLD)
     release = Version(name=RELEASE, parameters=replace(NEW_WORLD, rules=5), code=prepare_release(COMMIT))

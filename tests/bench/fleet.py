@@ -79,9 +79,9 @@ class Reactions:
 def measure_fleet(work_dir: Path, quick: bool) -> list[Result]:
     """Measure the operator, with the CRDs, permissions and environment that ``helm install`` gives it.
 
-    It runs without the Rust extension, as in its image. The peer has its own chart and API server, and runs at the same
-    time. Requests are counted in the API server's audit log, and include those that open a watch. While Worlds are
-    being created, the others commit no blocks and renew no Leases.
+    The peer has its own chart and API server, and runs at the same time. Requests are counted in the API server's audit
+    log, and include those that open a watch. While Worlds are being created, the others commit no blocks and renew no
+    Leases.
 
     Watched namespaces: the peak resident memory until 10 s after all of them are watched.
 

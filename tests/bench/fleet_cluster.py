@@ -159,8 +159,6 @@ class Cluster:
         )
         self.api = self._stack.enter_context(api_server(toolset, self.directory, *options, go_settings={}))
         self.admin_kubeconfig = self._write_json("admin.json", self.api.kubeconfig(self._certificate))
-        # The operator's image has no Rust extension, so hide the one that may be installed here.
-        (self.directory / "agentworld_native.py").write_text("raise ModuleNotFoundError(name=__name__)\n")
         self._builds = {module_id: self._build_module(module_id) for module_id in self._modules}
         settings = {"url": self.api.url, "token": self.api.token, "certificate": str(self._certificate)}
         file = self._write_json("stand-in.json", {**settings, "port": self._control_port, "builds": self._builds})
@@ -368,7 +366,7 @@ class Cluster:
         self.request("POST", kind, namespace, body=body)
 
     def _python_environment(self) -> dict[str, str]:
-        code = [self.directory, self.source / "node", self.source / "operator"]
+        code = [self.source / "node", self.source / "operator"]
         return {"PYTHONPATH": os.pathsep.join(map(str, code))}
 
     def _write_json(self, name: str, content: Any) -> Path:

@@ -47,7 +47,7 @@ def measure_greedy(work_dir: Path, quick: bool) -> list[Result]:
     actions, in each of five rounds. Each greedy one always has three calls pending that run out of fuel.
 
     The busy agent submits 120 expensive calls at once, in each of seven rounds. Both versions run the same module under
-    protocol version 5. Building the peer at the first run needs Rust and the git history.
+    protocol version 5. The peer comes from the git history.
 
     An honest action that arrives during the turn of the greedy players still waits for that block. Release 0.3.0 is the
     peer because it throttles no agent.

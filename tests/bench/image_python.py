@@ -10,8 +10,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from agentworld_core import native
-from agentworld_util.extras import native_notice
 from tests.bench.report import ROOT
 
 TIMEOUT_SECONDS = 900
@@ -25,7 +23,7 @@ def read_image_python_version() -> str:
 
 
 def prepare_python(version: str) -> Path:
-    """Return an interpreter that imports this checkout and its Rust extension. The first call installs it."""
+    """Return an interpreter that imports this checkout. The first call installs it."""
     prefix = ROOT / f"build/peers/python-{version}"
     python = prefix / "bin/python"
     if not python.exists():
@@ -36,12 +34,6 @@ def prepare_python(version: str) -> Path:
     install = [python, "-m", "pip", "install", "--quiet", "--no-deps", "--root-user-action=ignore"]
     _run(*install, "--require-hashes", "-r", "requirements/build.lock", "-r", "requirements/node.lock")
     _run(*install, "--no-build-isolation", "--editable", ".")
-    # The extension uses the stable ABI, so one build serves every version of Python.
-    extension = prefix / f"lib/python{version}/site-packages/agentworld_native"
-    extension.unlink(missing_ok=True)
-    if not native_notice():
-        extension.symlink_to(Path(native.library.__file__).parent)
-        _run(python, "-c", "from agentworld_core import native; assert native.library, native.why_unused")
     return python
 
 

@@ -22,7 +22,7 @@ SEPARATE = "a client for each agent"
 
 
 def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
-    """Run each load for seven rounds. Building the peer at the first run needs Rust and the git history.
+    """Run each load for seven rounds. The peer comes from the git history.
 
     At the steady rate, both versions get one ``agent.move`` in each HTTP request, evenly spaced for 4 s.
 
@@ -33,10 +33,10 @@ def compare_with_release(work_dir: Path, quick: bool) -> list[Result]:
     It is compared with the default world, in which each agent has its own client too. In both, the agents are spread
     over all validators.
 
-    The peer has its own client and Rust extension. The CPU time of the agents' process counts against the rate, because
-    it shares the cores. After a long pause between rounds, that process needs about 6 s to reopen 1,000 TLS
-    connections, which is also the client's time limit for a handshake. A client that exceeds it connects again during
-    the timed part, and the ratio of such a pair falls to about 0.3.
+    The peer has its own client. The CPU time of the agents' process counts against the rate, because it shares the
+    cores. After a long pause between rounds, that process needs about 6 s to reopen 1,000 TLS connections, which is
+    also the client's time limit for a handshake. A client that exceeds it connects again during the timed part, and the
+    ratio of such a pair falls to about 0.3.
     """
     rounds, population, steps = (2, 20, 1) if quick else (7, 1_000, 5)
     options = {

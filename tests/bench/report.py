@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from agentworld_util.extras import native_notice
 from tests.bench.pages import Row, format_tables, group_rows, parse_tables, select_headlines, without_earlier_releases
 
 ROOT = Path(__file__).parents[2]
@@ -60,8 +59,7 @@ def describe_machine() -> str:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"]
     return (
         f"{models[0] if models else platform.machine()}, {len(os.sched_getaffinity(0))} cores, "
-        f"Python {platform.python_version()}, "
-        f"agent-world {version} {'without' if native_notice() else 'with'} the Rust extension"
+        f"Python {platform.python_version()}, agent-world {version}"
     )
 
 

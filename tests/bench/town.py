@@ -78,7 +78,7 @@ def compare_with_engine_meter(work_dir: Path, quick: bool) -> list[Result]:
     """Compare the town's CPU time under protocol version 6 with that in the last release that used wasmtime's meter.
 
     Each side has one validator, and the module that its own release builds. They get the steady load of ``town`` in
-    turn, for 15 rounds of 5 s. Building the peer at the first run needs Rust and the git history.
+    turn, for 15 rounds of 5 s. The peer comes from the git history.
     """
     population, actions, rounds = (QUICK_POPULATION, QUICK_POPULATION, 2) if quick else (POPULATION, 5_000, 15)
     code = prepare_release(ENGINE_METER_COMMIT)

@@ -1,4 +1,4 @@
-"""The town against that of release 0.5.0: four validators under two loads, and the replay of a history."""
+"""The town against that of release 0.6.0: four validators under two loads, and the replay of a history."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from tests.bench.rounds import alternate, compare_cpu_time, compare_latency, com
 from tests.bench.validators import Validators
 from tests.bench.workloads import PLAIN_AGENTS, TOWN_SETUP, plain_actions
 
-OURS, RELEASE, COMMIT, RELEASE_PROTOCOL = "this version", "agent-world 0.5.0", "bb75b01a", 7
+OURS, RELEASE, COMMIT, RELEASE_PROTOCOL = "this version", "agent-world 0.6.0 without its extension", "5276d2dc", 7
 
 
 def measure_town(work_dir: Path, quick: bool) -> list[Result]:
     """Run ``town.measure_one_validator``, and then the comparisons of this module, each in nine rounds.
 
     Both versions have the defaults of a new World, build the rules themselves, and run on the images' Python. The first
-    run needs Rust and the git history for the release, and the tools of the subject ``cometbft``.
+    run needs the git history for the release, and the tools of the subject ``cometbft``.
     """
     comparison = Comparison(work_dir, quick=quick)
     parts = comparison.compare_town, comparison.compare_mixed, comparison.compare_built_in, comparison.compare_replay
@@ -68,7 +68,7 @@ class Comparison:
         shared, sides = {"id": "town", "peer": RELEASE}, (runs[OURS], runs[RELEASE])
         tuned = f"a tuned {PEER} that runs no rules"
         return [
-            compare_rates(*sides, case=f"{case}: highest rate", goal=1.1, **shared),
+            compare_rates(*sides, case=f"{case}: highest rate", goal=1.35, **shared),
             compare_rates(runs[OURS], runs[PEER], id="town", case=f"{case}: highest rate", peer=tuned, headline=True),
             compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared),
             compare_latency(*quiet, case=f"{case}: p50 latency at {QUIET_RATE} actions/s", goal=1.0, **shared),

@@ -96,7 +96,7 @@ def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
     ("old", "new"), [("laptop", "server"), ("3.11", "3.12"), ("0.3.0", "0.4.0"), ("with", "without")]
 )
 def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: str, new: str) -> None:
-    first = "a laptop, Python 3.11, agent-world 0.3.0 with the Rust extension"
+    first = "a laptop, Python 3.11, agent-world 0.3.0"
     second = first.replace(old, new)
     town_table = table_after(root, TOWN, first)
     table_after(root, MEMORY, first)
