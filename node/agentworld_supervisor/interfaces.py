@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import fcntl
 import re
 import socket
-import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 
-_SIOCGIFFLAGS, _SIOCGIFADDR = 0x8913, 0x8915
-_IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_RUNNING = 0x8, 0x10, 0x40
 _VPN_NAME = re.compile(r"tun|tap|wg|tailscale|zt|ppp|ipsec")
-_BRIDGE_NAME = re.compile(r"docker|br-[0-9a-f]{12}|virbr|veth|cni|podman|lx[cd]br|incusbr|vmnet|vboxnet|flannel|cilium")
+_BRIDGE_NAME = re.compile(
+    r"docker|br-[0-9a-f]{12}|bridge1\d\d|virbr|veth|cni|podman|lx[cd]br|incusbr|vmnet|vboxnet|flannel|cilium"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,42 +54,35 @@ def best_first(interfaces: Iterable[Interface], default_routes: Sequence[str]) -
 
 
 def list_interfaces() -> list[Interface]:
-    """Return the connected interfaces, best first. The list is empty on systems other than Linux."""
-    if sys.platform != "linux":
+    """Return the connected interfaces that have an IPv4 address, best first, without loopback."""
+    import psutil  # it takes 2 MB, and most worlds are never shared
+
+    try:
+        addresses, states = psutil.net_if_addrs(), psutil.net_if_stats()
+    except OSError:  # Some sandboxes hide the interfaces. The user then has to specify the address.
         return []
-    interfaces = [_read_interface(name) for _, name in socket.if_nameindex()]
-    return best_first(filter(None, interfaces), _default_routes())
+    interfaces = []
+    for name, entries in addresses.items():
+        flags = states[name].flags.split(",") if name in states else []
+        address = next((entry.address for entry in entries if entry.family == socket.AF_INET), None)
+        if address and "running" in flags and "loopback" not in flags:
+            interfaces.append(Interface(name=name, address=address, is_point_to_point="pointopoint" in flags))
+    return best_first(interfaces, _default_routes())
 
 
 def default_address() -> str:
     """Return the IPv4 address at which a world is shared by default. Raise NotAvailable if none can be detected."""
-    remedy = "specify an address with `agentworld share --at ADDRESS`"
-    if sys.platform != "linux":
-        raise NotAvailable("this machine's address can be detected automatically only on Linux", remedy=remedy)
     if interfaces := list_interfaces():
         return interfaces[0].address
-    raise NotAvailable("this machine is not connected to a network", remedy=f"connect it, or {remedy}")
-
-
-def _read_interface(name: str) -> Interface | None:
-    """Query an interface with ioctls. Return None if it is loopback, is not running, or has no IPv4 address."""
-    request = name.encode().ljust(40, b"\0")
-    with socket.socket(type=socket.SOCK_DGRAM) as handle:
-        try:
-            flags = int.from_bytes(fcntl.ioctl(handle, _SIOCGIFFLAGS, request)[16:18], sys.byteorder)
-            address = socket.inet_ntoa(fcntl.ioctl(handle, _SIOCGIFADDR, request)[20:24])
-        except OSError:  # The interface has no IPv4 address, or has just been removed.
-            return None
-    if flags & _IFF_LOOPBACK or not flags & _IFF_RUNNING:
-        return None
-    return Interface(name=name, address=address, is_point_to_point=bool(flags & _IFF_POINTOPOINT))
+    remedy = "connect it, or specify an address with `agentworld share --at ADDRESS`"
+    raise NotAvailable("no network connection was found on this machine", remedy=remedy)
 
 
 def _default_routes() -> list[str]:
     """Return the names of the interfaces that have a default route, lowest metric first."""
     try:
         lines = Path("/proc/net/route").read_text().splitlines()[1:]
-    except OSError:  # Some sandboxes hide the routing table. The order of the interfaces decides then.
+    except OSError:  # macOS and some sandboxes lack this file. The order of the interfaces decides then.
         return []
     routes = [
         (int(metric), name) for name, _, _, _, _, _, metric, mask, *_ in map(str.split, lines) if not int(mask, 16)

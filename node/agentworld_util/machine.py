@@ -1,4 +1,8 @@
-"""The cores and the memory that this process may use. In a container, they are less than the machine has."""
+"""The cores and the memory that this process may use. In a container, they are less than the machine has.
+
+psutil does not know cgroups. ``loky.cpu_count`` reads only the topmost one, so it misses the CPU limit of a systemd
+service or of any other group below the top.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,6 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from agentworld_client.access.credentials import Endpoint
-from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.storage.filesystem import File, sync_tree
 from agentworld_supervisor import interfaces
@@ -83,13 +82,6 @@ def test_open_file_limit_is_raised_to_a_fixed_number_if_the_hard_limit_is_unlimi
     assert taken == [(10_240, unlimited)]
 
 
-def test_share_requires_an_explicit_address_on_other_systems(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "platform", "darwin")
-    with pytest.raises(NotAvailable, match="share --at ADDRESS"):
-        interfaces.default_address()
-
-
-@needs_linux("its list of interfaces")
 def test_interfaces_are_listed_without_a_routing_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     expected = set(interfaces.list_interfaces())
     monkeypatch.setattr(interfaces, "Path", lambda _name: tmp_path / "missing")

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import datetime
 import socket
-import sys
+from types import SimpleNamespace
+from unittest.mock import Mock
 
+import psutil
 import pytest
 
 from agentworld_cli.output import console
@@ -43,13 +45,40 @@ def test_a_lan_bridge_is_not_mistaken_for_a_docker_bridge() -> None:
     assert best_first([compose, VPN, local], []) == [local, VPN, compose]
 
 
+def connect(monkeypatch: pytest.MonkeyPatch, **links: tuple[str, list[str]]) -> None:
+    """Give the machine interfaces, each with its flags and its addresses."""
+
+    def describe(address: str) -> SimpleNamespace:
+        return SimpleNamespace(family=socket.AF_INET6 if ":" in address else socket.AF_INET, address=address)
+
+    addresses = {name: [*map(describe, texts)] for name, (_, texts) in links.items()}
+    states = {name: SimpleNamespace(flags=flags) for name, (flags, _) in links.items() if flags}
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: addresses)
+    monkeypatch.setattr(psutil, "net_if_stats", lambda: states)
+
+
+def test_only_connected_interfaces_with_an_ipv4_address_are_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+    connect(
+        monkeypatch,
+        lo0=("up,loopback,running", ["127.0.0.1"]),
+        office=("up,pointopoint,running", [VPN.address]),
+        unplugged=("up,broadcast", ["192.168.2.5"]),
+        removed=("", ["192.168.3.5"]),
+        awdl0=("up,running", ["fe80::1"]),
+        wlp3s0=("up,broadcast,running", ["fe80::2", WIFI.address, "192.168.1.99"]),
+    )
+    assert interfaces.list_interfaces() == [WIFI, VPN]
+
+
 def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo"), (2, "no-such")])
+    connect(monkeypatch, lo=("up,loopback,running", ["127.0.0.1"]))
+    with pytest.raises(NotAvailable, match="--at ADDRESS"):
+        interfaces.default_address()
+    monkeypatch.setattr(psutil, "net_if_stats", Mock(side_effect=PermissionError))
     with pytest.raises(NotAvailable, match="--at ADDRESS"):
         interfaces.default_address()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="interfaces are listed only on Linux")
 def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
     with console.capture() as captured:
