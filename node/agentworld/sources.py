@@ -27,7 +27,6 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
-from agentworld_node.util.interpreter import explain_import_error
 from agentworld_util.child_process import agentworld_command
 from agentworld_util.extras import how_to_install
 from agentworld_util.os_errors import system_refused
@@ -138,8 +137,8 @@ def _open_path(place: str) -> AbstractContextManager[WorldSource]:
         from agentworld_node.ledger.offline import DataDirSource
     except ImportError as error:
         message = f"reading a data directory needs the packages of a node: {error}"
-        missing = NotAvailable(message, field="source", value=place, remedy=f"install them{how_to_install('node')}")
-        raise explain_import_error(error) or missing from error
+        remedy = f"install them{how_to_install('node')}"
+        raise NotAvailable(message, field="source", value=place, remedy=remedy) from error
     # The input of a sweep is the whole directory, because another node in it may be the furthest ahead next time. If
     # the sweep saw our connection to the database, it would stop at the next block of a running world.
     trackers = find_trackers()

@@ -15,12 +15,6 @@ def main(name: str = "agentworld") -> None:
         _main(name)
     except KeyboardInterrupt:
         sys.exit(130)  # Interrupted before a command started.
-    except ImportError as error:  # Raised before the commands' error handler was installed.
-        from agentworld_node.util.interpreter import explain_import_error
-
-        if (explained := explain_import_error(error)) is None:
-            raise
-        sys.exit(f"error ({explained.code}) {explained}")
     except SystemExit as system_exit:
         if "obstore" in sys.modules and isinstance(system_exit.code, int):
             # A thread of obstore aborts the process if it runs during interpreter shutdown, so we skip the shutdown.

@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 from agentworld_cli.formats import Output
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.util.interpreter import explain_import_error
 
 
 def guarded(run: Callable[[], object]) -> None:
@@ -32,8 +31,6 @@ def guarded(run: Callable[[], object]) -> None:
         unexpected = AgentWorldError(
             f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see the traceback"
         )
-        if isinstance(error, ImportError):
-            unexpected = explain_import_error(error) or unexpected
         if isinstance(error, OSError):
             cwd_is_missing = isinstance(error, FileNotFoundError) and error.filename is None
             unexpected = system_refused(error, "the current directory may have been deleted" if cwd_is_missing else "")

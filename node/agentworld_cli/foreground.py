@@ -25,9 +25,9 @@ from agentworld_core.text_input import parse_json
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.util.heap import tune_malloc
-from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
 from agentworld_node.util.parent import PARENT_VARIABLE
+from agentworld_node.util.sqlite_version import check_sqlite_version
 from agentworld_util.input_files import read_file
 from agentworld_util.os_errors import LoopErrorHandler, raise_open_file_limit
 
@@ -85,7 +85,7 @@ async def _run(
     path: Path, roles: str | None, log_level: str, drain_seconds: float, *, access_path: Path | None, internal_port: int
 ) -> None:
     configure_logging(log_level)
-    check_interpreter()
+    check_sqlite_version()
     settings = _read_config_with_roles(path, roles)
     _check_manual_start(path, access_path)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.

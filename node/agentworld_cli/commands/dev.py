@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import os
 import shlex
 import signal
@@ -43,7 +42,7 @@ from agentworld_core.errors import (
     InvalidField,
     NotAvailable,
 )
-from agentworld_node.util.interpreter import check_interpreter
+from agentworld_node.util.sqlite_version import check_sqlite_version
 from agentworld_supervisor.final_backup import describe_kept_data, find_takeover_note
 from agentworld_supervisor.manifests import ManifestSet
 from agentworld_supervisor.module_files import parse_parameters
@@ -51,6 +50,7 @@ from agentworld_supervisor.ports import is_free
 from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir, last_port
+from agentworld_util.file_locks import lock_file
 from agentworld_util.os_errors import raise_open_file_limit
 
 GATEWAY_PORT = 8080
@@ -211,7 +211,7 @@ async def _turn_to_start(directory: Path) -> AsyncIterator[None]:
     try:
         while time.monotonic() < deadline:
             with contextlib.suppress(BlockingIOError):
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock_file(descriptor, wait=False)
                 break
             await asyncio.sleep(POLL_SECONDS)
         yield
@@ -242,7 +242,7 @@ async def _run_dev_world(
     ``genesis`` has the fields of ``spec.genesis`` for a new world. On exit, stop the world and print the command that
     resumes it, including the command-line ``options``.
     """
-    check_interpreter()
+    check_sqlite_version()
     name = dev_world_name(files[0])
     existing = local_world(world_dir)
     spec = {"gateway": {"replicas": 0}, **({"genesis": genesis} if genesis else {})}

@@ -19,7 +19,7 @@ from typing import Any, ClassVar, Self
 from agentworld_core.errors import AgentWorldError, Busy, InvalidField
 from agentworld_node.storage.errors import StorageFailed, StorageFull, is_disk_full, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
-from agentworld_node.util.interpreter import check_sqlite_version
+from agentworld_node.util.sqlite_version import check_sqlite_version
 
 _COMMON_PRAGMAS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync only reaches the drive's cache
 _PROBE_BYTES = 64 * 1024

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.util.interpreter import MIN_SQLITE
+from agentworld_node.util.sqlite_version import MIN_SQLITE
 from tests.prerequisites import needs_linux
 
 pytestmark = [pytest.mark.integration, needs_linux("LD_PRELOAD")]
