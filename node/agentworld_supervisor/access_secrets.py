@@ -19,8 +19,8 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.manifests.world_spec import WorldSpec
-from agentworld_supervisor.files import locked
 from agentworld_supervisor.world_dir import WorldDir
+from agentworld_util.file_locks import locked_directory
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ def access_entries(spec: WorldSpec) -> list[SecretEntry]:
 
 def save_access_secrets(world_dir: WorldDir, spec: WorldSpec, contents: Mapping[str, bytes]) -> None:
     """Store those of ``contents``, by file name, that are entries of a World's certificate and tokens."""
-    with locked(world_dir.folder):
+    with locked_directory(world_dir.folder):
         world_dir.claim_secrets([*spec.node_entries, *access_entries(spec)])
         for entry in access_entries(spec):
             if entry.file_name in contents:
@@ -61,7 +61,7 @@ def claim_stored_secrets(world_dir: WorldDir) -> None:
 def read_access_secrets(world_dir: WorldDir, spec: WorldSpec) -> dict[str, SecretData]:
     """Return the stored entries of a World's certificate and tokens, by the name of their Secret."""
     secrets: dict[str, dict[str, bytes]] = {}
-    with locked(world_dir.folder):
+    with locked_directory(world_dir.folder):
         for entry in access_entries(spec):
             # An unreadable entry is reported as missing. Raising would keep the other tokens from being revoked.
             with contextlib.suppress(OSError), (world_dir.secrets_folder / entry.file_name).open("rb") as file:

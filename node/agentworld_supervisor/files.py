@@ -1,13 +1,10 @@
-"""File system helpers for the world directory: atomic writes, a check for link support, and directory locks."""
+"""File system helpers for the world directory: atomic writes, and a check for link support."""
 
 from __future__ import annotations
 
-import contextlib
 import errno
-import fcntl
 import os
 import secrets
-from collections.abc import Iterator
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField
@@ -64,14 +61,3 @@ def check_link_support(folder: Path) -> None:
     finally:
         for path in (probe, *links):
             path.unlink(missing_ok=True)
-
-
-@contextlib.contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    """Hold an exclusive ``flock`` on a directory, waiting until it is available. Raise OSError on failure."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)

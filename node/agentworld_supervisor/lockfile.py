@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import fcntl
 import glob
 import json
 import os
@@ -27,8 +26,9 @@ from agentworld_client.access.projects import RECORD_FILE as RECORD_FILE  # noqa
 from agentworld_client.access.projects import is_running as is_running  # noqa: PLC0414 - re-exported
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
-from agentworld_supervisor.files import locked, write_file
+from agentworld_supervisor.files import write_file
 from agentworld_supervisor.status import known_fields
+from agentworld_util.file_locks import lock_file, locked_directory
 from agentworld_util.os_errors import system_refused
 
 _DELETED_SUFFIX = " (deleted)"
@@ -98,7 +98,7 @@ class SupervisorLock:
         The record would count as valid once we hold the lock.
         """
         path = self._folder / LOCK_FILE
-        with locked(self._folder):  # Otherwise, we could delete the lock file that another process has just created.
+        with locked_directory(self._folder):  # Otherwise, we could delete another process's new lock file.
             if not is_running(self._folder):
                 remove_record(self._folder)
                 if path.exists() and path.stat().st_nlink > 1:
@@ -246,7 +246,7 @@ def _try_lock(descriptor: int) -> bool:
     """
     for _ in range(10):
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(descriptor, wait=False)
         except BlockingIOError:
             time.sleep(0.02)
         else:

@@ -81,7 +81,8 @@ from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
 from agentworld_supervisor import layout
 from agentworld_supervisor.endpoints import ACCESS_DIR, INTERNAL_PORT_FILE, InternalPort
-from agentworld_supervisor.files import check_link_support, locked, write_file
+from agentworld_supervisor.files import check_link_support, write_file
+from agentworld_util.file_locks import locked_directory
 from agentworld_util.os_errors import reason_of, remedy_of, system_refused
 from agentworld_util.own_files import delete_own, is_system_file, list_own
 
@@ -317,7 +318,7 @@ class WorldDir:
         try:
             folder.mkdir(mode=0o700, exist_ok=True)
             # `agentworld governance sign` takes the same lock, so it cannot write between our read and our writes.
-            with locked(folder):
+            with locked_directory(folder):
                 current = self.unsigned()
                 for name in [name for name in {**current, **files} if current.get(name) == before.get(name)]:
                     if name in files:

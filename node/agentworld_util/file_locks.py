@@ -1,4 +1,9 @@
-"""Exclusive locks between processes, on Unix and on Windows."""
+"""Locks between processes, on Unix and on Windows. The system releases a lock when its process ends.
+
+The library filelock cannot replace this module. It has no shared ``flock``, which lets several commands read a data
+directory or probe a supervisor's lock together, also on a read-only volume. On Windows it locks the first byte of a
+file, so that the journal of a running study and an agent's transcript could not be read.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,15 @@ _LOCKED_OFFSET = 2**31 - 2
 """The byte to lock on Windows, where a lock also blocks readers. It is far beyond the content of our files."""
 
 
-def lock_file(descriptor: int, *, wait: bool) -> None:
+def lock_file(descriptor: int, *, wait: bool, shared: bool = False) -> None:
     """Lock an open file until it is closed. Raises BlockingIOError if it is locked and ``wait`` is false.
 
-    Windows waits for at most ten seconds, and then raises OSError.
+    A ``shared`` lock excludes only an exclusive one. On Windows, every lock is exclusive, and the wait ends with
+    OSError after ten seconds.
     """
     if (fcntl := import_fcntl()) is not None:
-        fcntl.flock(descriptor, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
+        kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        fcntl.flock(descriptor, kind if wait else kind | fcntl.LOCK_NB)
     elif sys.platform == "win32":
         import msvcrt
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from agentworld_cli.dev.leftovers import find_other_modules
 from agentworld_cli.local_worlds import world_state_for_gateway
 from agentworld_client.gateway import GatewayClient
-from agentworld_supervisor.files import locked
 from agentworld_supervisor.world_dir import DEPLOYMENTS_DIR, WorldDir
+from agentworld_util.file_locks import locked_directory
 
 MAX_BUILDS_PER_FILE = 32
 """The number of builds that are remembered for each file. A rollback to an older one makes its origin unknown."""
@@ -36,7 +36,7 @@ class Origins:
     def record(self, wasm_hash: str, file: Path) -> None:
         """Store the file that some code was built from. Call this before the code is deployed."""
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
-        with locked(self._file.parent):  # several sessions can share a world
+        with locked_directory(self._file.parent):  # several sessions can share a world
             origins, path = self._read(), str(file.resolve())
             origins.pop(wasm_hash, None)
             origins[wasm_hash] = path

@@ -20,8 +20,8 @@ from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_node.storage.filesystem import LOCAL_FILES, unused_path
-from agentworld_supervisor.files import locked
 from agentworld_supervisor.world_dir import UNSIGNED_DIR
+from agentworld_util.file_locks import locked_directory
 from agentworld_util.files import write_atomically
 
 SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy completed by other parties has a different hash."
@@ -36,7 +36,8 @@ def write_draft(path: Path, draft: Draft) -> Draft:
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         # The supervisor also writes to a world's directory of unsigned documents, so we take its lock there.
-        with locked(path.parent) if path.absolute().parent.name == UNSIGNED_DIR else contextlib.nullcontext():
+        is_in_world = path.absolute().parent.name == UNSIGNED_DIR
+        with locked_directory(path.parent) if is_in_world else contextlib.nullcontext():
             stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
             if stored is not None and stored.is_final and same_document(stored, draft):
                 return stored

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_util.file_locks import lock_file
 from agentworld_util.files import user_data_dir
 
 DEFAULT_GATEWAY = "http://127.0.0.1:8080"
@@ -173,10 +174,8 @@ def is_running(folder: Path) -> bool:
         descriptor = os.open(folder / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False  # none of our supervisors can run in a directory that we cannot read
-    import fcntl  # Windows lacks it, and runs agents but no worlds
-
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        lock_file(descriptor, wait=False, shared=True)
     except BlockingIOError:
         return not _is_locked_elsewhere(folder, descriptor)
     finally:

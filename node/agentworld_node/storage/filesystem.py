@@ -6,7 +6,6 @@ The methods raise OSError, which their callers convert to storage errors. A file
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import sqlite3
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from agentworld_node.storage.errors import DataDirLocked, StorageFailed, is_disk_full
+from agentworld_util.file_locks import lock_file
 from agentworld_util.files import sync_directory, sync_file
 
 
@@ -141,19 +141,19 @@ class FileSystem:
 
         Raises BlockingIOError if the file is locked already.
         """
-        return _flock(os.open(path, os.O_RDWR | os.O_CREAT, 0o640), fcntl.LOCK_EX)
+        return _lock_or_close(os.open(path, os.O_RDWR | os.O_CREAT, 0o640), shared=False)
 
     def lock_shared(self, path: Path) -> File:
         """Take a shared lock on a file without modifying it, which prevents others from taking the exclusive lock.
 
         Raises FileNotFoundError if the file does not exist, and BlockingIOError if it is locked exclusively.
         """
-        return _flock(os.open(path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_SH)
+        return _lock_or_close(os.open(path, os.O_RDONLY | os.O_CLOEXEC), shared=True)
 
 
-def _flock(descriptor: int, lock_type: int) -> File:
+def _lock_or_close(descriptor: int, *, shared: bool) -> File:
     try:
-        fcntl.flock(descriptor, lock_type | fcntl.LOCK_NB)
+        lock_file(descriptor, wait=False, shared=shared)
     except OSError:
         os.close(descriptor)
         raise
