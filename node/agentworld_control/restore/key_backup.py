@@ -24,7 +24,7 @@ from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory, KeyEntry, KeySignature
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_core.signing import Ed25519Signer, Signer, valid_signatures
-from agentworld_util.extras import pip_install
+from agentworld_util.extras import how_to_install
 
 FORMAT = 1
 
@@ -318,5 +318,6 @@ def _import_age() -> Any:
         import pyrage
     except ImportError as error:
         message = "the library that encrypts and decrypts key backups is not installed"
-        raise NotAvailable(message, field="spec.backup.recipients", remedy=f"{pip_install()} pyrage") from error
+        remedy = f"install it{how_to_install('node')}"
+        raise NotAvailable(message, field="spec.backup.recipients", remedy=remedy) from error
     return pyrage

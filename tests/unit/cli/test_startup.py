@@ -129,7 +129,6 @@ def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
 def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str, extra: str) -> None:
     result = python("-S", "-m", module, "--help")  # -S: without installed packages
     assert result.returncode == 1
-    # The suggested installer depends on the tools on this machine.
     assert re.search(rf'checkout of agent-world: .*pip install .*"\.\[{extra}\]"', result.stderr), result.stderr
     assert "Traceback" not in result.stderr
 

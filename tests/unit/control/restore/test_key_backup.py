@@ -77,7 +77,7 @@ def test_backup_in_a_newer_format_is_rejected(kept: KeyBackup) -> None:
 
 def test_missing_pyrage_is_reported_with_the_install_command(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    with pytest.raises(NotAvailable, match="pip install pyrage"):
+    with pytest.raises(NotAvailable, match=r'pip install "\.\[node\]"'):
         seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
 
 
