@@ -1,4 +1,4 @@
-"""Suggest a replacement for a name that the rule API does not have. Both the build and the rule API itself use this."""
+"""Suggest a replacement for a name that the rule API does not have."""
 
 from __future__ import annotations
 

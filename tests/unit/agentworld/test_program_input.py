@@ -7,7 +7,6 @@ import pickle
 import numpy as np
 import pytest
 
-import agentworld
 from agentworld.world import World
 from agentworld_core.errors import InvalidField, MalformedEncoding, NotFound
 
@@ -113,10 +112,7 @@ def test_worlds_with_the_seed_none_differ():
         ("xyzzy", "it has Action, Agent, "),
     ],
 )
-def test_importing_an_unknown_name_suggests_the_right_one_in_programs_and_rules(tmp_path, name, remedy):
-    with pytest.raises(ImportError, match=f"agentworld has no {name}; .*{remedy}"):
-        exec(f"from agentworld import {name}", {})
-    assert not hasattr(agentworld, name)
+def test_importing_an_unknown_name_suggests_the_right_one_in_rules(tmp_path, name, remedy):
     for line in (f"from agentworld import on, {name}", f"import agentworld; lambda: agentworld.{name}"):
         (tmp_path / "clinic.py").write_text(line + RULES)
         with pytest.raises(InvalidField, match=f"line 1: agentworld has no {name}.*{remedy}"):
