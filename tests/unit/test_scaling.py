@@ -29,7 +29,7 @@ from tests.unit.core.ordering.actions import action
 from tests.unit.node.material import PARAMETERS, make_genesis, registrations, signer
 from tests.work import count_lines
 
-# Without the Rust extension, the lines include the state tree, which is a few levels deeper in the large case.
+# The lines include the state tree, which is a few levels deeper in the large case.
 MAX_GROWTH = 2
 NO_SNAPSHOTS = dataclasses.replace(PARAMETERS, snapshot_interval=1_000, leaseless=True)
 TRADE_RULES = """
