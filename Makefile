@@ -128,6 +128,7 @@ lint: setup ## Style, formatting, import contracts, generated files
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/python hack/generate-resources --check
 	@$(BIN)/python hack/generate-docs --check
+	@$(BIN)/python hack/generate-js --check
 
 .PHONY: format
 format: setup ## Format the code and regenerate the generated files
@@ -135,6 +136,7 @@ format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/ruff format
 	@$(BIN)/python hack/generate-resources
 	@$(BIN)/python hack/generate-docs
+	@$(BIN)/python hack/generate-js
 
 .PHONY: docs
 docs: setup ## Build the manual into build/site, and fail on dead links; SERVE=1 serves it at http://127.0.0.1:8000

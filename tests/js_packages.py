@@ -1,4 +1,4 @@
-"""Install the npm packages of the tests, such as js-libp2p. They come from a lock file and are cached in build/."""
+"""Install the npm packages of the tests and of hack/generate-js. They come from lock files and are cached in build/."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
-LOCKED = ROOT / "tests" / "integration" / "js"
 
 
 def with_packages(program: Path) -> Path:
@@ -18,13 +17,21 @@ def with_packages(program: Path) -> Path:
 
 
 def install_packages() -> Path:
-    """Install the packages if needed, and return the directory that contains ``node_modules``."""
-    folder = ROOT / "build" / "js"
-    lock = (LOCKED / "package-lock.json").read_bytes()
+    """Install the packages of the tests if needed, and return the directory that contains ``node_modules``."""
+    return _install(ROOT / "tests/integration/js", ROOT / "build/js")
+
+
+def install_build_tools() -> Path:
+    """Install esbuild and TypeScript if needed, and return the directory that contains ``node_modules``."""
+    return _install(ROOT / "hack/js", ROOT / "build/js-tools")
+
+
+def _install(locked: Path, folder: Path) -> Path:
+    lock = (locked / "package-lock.json").read_bytes()
     stamp = folder / "installed-lock.json"
     folder.mkdir(parents=True, exist_ok=True)
     if not stamp.exists() or stamp.read_bytes() != lock:
-        shutil.copy(LOCKED / "package.json", folder)
+        shutil.copy(locked / "package.json", folder)
         (folder / "package-lock.json").write_text(json.dumps(_with_addresses(json.loads(lock))))
         install = ("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
         try:

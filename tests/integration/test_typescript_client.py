@@ -13,29 +13,20 @@ import pytest
 
 from tests.browser import Chromium, page
 from tests.integration.worlds import LocalWorld, agents, registrations, verify, world
-from tests.js_packages import ROOT, run
+from tests.js_packages import ROOT, install_build_tools, run
 
 PACKAGE = ROOT / "clients" / "typescript"
-PAGE = ROOT / "node" / "agentworld_node" / "page"
 QUIET = ("--no-audit", "--no-fund")
 
 
 @pytest.fixture
-def package(tmp_path: Path) -> Path:
-    """A copy of the package's directory, and of the page sources that it is built from, laid out as in a checkout."""
+def project(tmp_path: Path) -> Path:
+    """A project that has installed the packed package with lifecycle scripts disabled, as many users and tools do."""
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed; Node.js 20 or newer has it")
-    shutil.copytree(PAGE, tmp_path / "checkout" / PAGE.relative_to(ROOT))
-    ignored = shutil.ignore_patterns("node_modules", "package-lock.json")
-    return Path(shutil.copytree(PACKAGE, tmp_path / "checkout" / PACKAGE.relative_to(ROOT), ignore=ignored))
-
-
-@pytest.fixture
-def project(package: Path, tmp_path: Path) -> Path:
-    """A project that has installed the packed package with lifecycle scripts disabled, as many users and tools do."""
     folder = tmp_path / "project"
     folder.mkdir()
-    run("npm", "pack", "--ignore-scripts", "--pack-destination", str(folder), cwd=package)
+    run("npm", "pack", "--ignore-scripts", "--pack-destination", str(folder), cwd=PACKAGE)
     (packed,) = folder.glob("*.tgz")
     run("npm", "install", "--offline", "--ignore-scripts", *QUIET, str(packed), cwd=folder)
     return folder
@@ -86,14 +77,13 @@ async def served(project: Path, gateway: str) -> AsyncIterator[str]:
         await process.wait()
 
 
-def test_type_declarations_are_up_to_date_and_the_examples_type_check(package: Path) -> None:
-    run("npm", "install", *QUIET, cwd=package)
-    run("npm", "run", "types", cwd=package)
-    assert (package / "agentworld.d.ts").read_text() == (PACKAGE / "agentworld.d.ts").read_text(), (
-        "run `npm install && npm run types` in clients/typescript"
-    )
-    options = ("--noEmit", "--checkJs", "--strict", "--target", "es2024", "--module", "nodenext", "--types", "node")
-    run("npx", "tsc", *options, "examples/agent.js", "examples/browser/serve.js", cwd=package)
+def test_examples_type_check(project: Path) -> None:
+    tools = install_build_tools() / "node_modules"
+    shutil.copytree(PACKAGE / "examples", project / "examples")
+    run("npm", "pkg", "set", "type=module", cwd=project)
+    options = ("--noEmit", "--checkJs", "--strict", "--target", "es2024", "--module", "nodenext")
+    types = ("--types", "node", "--typeRoots", str(tools / "@types"))
+    run(str(tools / ".bin/tsc"), *options, *types, "examples/agent.js", "examples/browser/serve.js", cwd=project)
 
 
 @pytest.mark.parametrize(

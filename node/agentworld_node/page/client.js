@@ -1,7 +1,7 @@
 // The gateway client: read state, follow blocks, submit actions, and verify responses.
 //
 // This module runs in browsers and in Node.js. In a browser, URLs may be relative to the page; other programs must pass
-// absolute URLs. clients/typescript bundles this module and its imports into a package.
+// absolute URLs. hack/generate-js bundles this module and its imports into the package clients/typescript.
 
 import { invalidSetting, markFixed, splitTokenLink } from "./credentials.js";
 import { ActionNotTaken, GatewayError, inWords } from "./errors.js";

@@ -1,6 +1,6 @@
 // What only Node.js can do: take a token from the environment or the user's own local world, and choose whom to trust.
 //
-// In a browser, these functions find nothing. The gateway's page therefore has stubs that return null in their place.
+// In a browser, these functions find nothing.
 
 import { builtinModule, invalidSetting, markFixed, readClaims, resolveToken, splitTokenLink } from "./credentials.js";
 import { hex, utf8 } from "./wire.js";

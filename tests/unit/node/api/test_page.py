@@ -15,7 +15,6 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.api import page
 from agentworld_node.api.page import PAGE_DIR
-from agentworld_node.api.page_bundle import build_bundle
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.running import MemoryWorld, RunningNode
 
@@ -68,45 +67,12 @@ async def test_cached_page_is_valid_until_a_file_changes(
             assert (second.status, await second.read()) == (304, b"")
             assert second.headers["Content-Security-Policy"] == first.headers["Content-Security-Policy"]
         files = page._load_files()
-        monkeypatch.setattr(page, "_load_files", lambda: files | {"wire.js": files["wire.js"] + "upgraded();\n"})
+        upgraded = {name: files[name] + "upgraded();\n" for name in ("wire.js", "bundle.js")}
+        monkeypatch.setattr(page, "_load_files", lambda: files | upgraded)
         monkeypatch.setattr(page, "_build_resource", page._build_resource.__wrapped__)
         monkeypatch.setattr(page, "_load_bundle", page._load_bundle.__wrapped__)
         async with session.get(path, headers=cached) as third:
             assert (third.status, "upgraded();" in await third.text()) == (200, True)
-
-
-@pytest.mark.parametrize(
-    ("code", "problem"),
-    [
-        ('import { b } from "./main.js";\nexport const a = 1;\n', "or imports a.js"),
-        ("export const b = 1, a = 2;\n", "does not export it"),
-        ("export let a = 1;\n", "unsupported statement"),
-        ("export const a = `one\n// two`;\n`;\n", "spans lines"),
-        ('export const a = "</script>";\n', "cannot be inlined"),
-    ],
-)
-def test_bundle_refuses_code_whose_meaning_it_would_change(code: str, problem: str) -> None:
-    html = '<script type="module" src="page/main.js"></script>\n</head>'
-    with pytest.raises(ValueError, match=problem):
-        build_bundle({"index.html": html, "main.js": 'import { a } from "./a.js";\n', "a.js": code})
-
-
-@pytest.mark.parametrize(
-    "literal", ['"a = b; // c"', r'"a \" = b"', "'a, b'", "`a = ${b ? `c, d` : e}, f`", '/[" ,] = /', '1 / 2 + "/ , "']
-)
-def test_bundle_drops_comments_and_spaces_only_outside_of_literals(literal: str) -> None:
-    html = '<script type="module" src="page/main.js"></script>\n</head>'
-    bundle = build_bundle({"index.html": html, "main.js": f"const a = {literal};\nf(a, 1); // the end\n"})
-    assert f"const a={literal};f(a,1);}}" in bundle.html
-
-
-def test_bundle_shortens_no_name_that_may_be_text_or_a_property() -> None:
-    html = '<script type="module" src="page/main.js"></script>\n</head>'
-    names = ("onlyCalled", "inText", "inTemplate", "afterDot", "asKey")
-    code = "".join(f"function {name}() {{}}\n" for name in names)
-    code += 'f("inText", `inTemplate ${onlyCalled()}`, a.afterDot, { asKey: 1 });\n'
-    bundle = build_bundle({"index.html": html, "main.js": code})
-    assert [bundle.html.count(name) for name in names] == [0, 2, 2, 2, 2]
 
 
 async def test_page_can_be_disabled(alone: MemoryWorld) -> None:

@@ -67,16 +67,6 @@ async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_pat
         assert (await una.view())["active"]
 
 
-async def test_committed_bundle_matches_the_build_output(tmp_path: Path) -> None:
-    shutil.copytree(PAGE_DIR, tmp_path / PAGE_DIR.relative_to(ROOT))
-    client = tmp_path / CLIENT
-    client.mkdir(parents=True)
-    shutil.copy(ROOT / CLIENT / "build.js", client)
-    assert await run_nodejs(client / "build.js") == (0, "")
-    made = (client / "agentworld.js").read_text()
-    assert made == (ROOT / CLIENT / "agentworld.js").read_text(), "run `node clients/typescript/build.js`"
-
-
 @pytest.mark.slow
 async def test_prover_refuses_a_gateway_with_another_genesis(
     node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
