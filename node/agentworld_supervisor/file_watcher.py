@@ -1,4 +1,8 @@
-"""Detect by polling when the user has finished saving a file or one of its dependencies."""
+"""Detect by polling when the user has finished saving a file or one of its dependencies.
+
+watchfiles would miss saves. With the system's notifications, it does not see the target of a symbolic link, or a
+directory that was deleted and created again. With polling, it misses the second of two saves within one second.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 ProcessPoolExecutor fails all tasks when one worker dies, and cannot tell which task that worker had. Here, each worker
 has its own pipe and one task at a time, and a thread of the parent waits for it. A worker confirms a task before it
 calls it, so that a death while idle or while importing the model does not count against the task.
+
+loky cannot replace this module, even with one executor for each worker. If a worker is killed while it sends a result,
+as the kernel does when memory runs out, loky waits forever for the rest, and so does its shutdown. Its workers also
+outlive a killed parent.
 """
 
 from __future__ import annotations

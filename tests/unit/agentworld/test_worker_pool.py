@@ -26,6 +26,14 @@ def model(seed, fate, log):
         os.kill(os.getpid(), 9)
     return {"attempt": attempt}
 """
+DEATH_IN_A_REPLY = """
+import os
+from multiprocessing.connection import Connection
+def send_half(connection, data):
+    os.write(connection.fileno(), data[: len(data) // 2])
+    os.kill(os.getpid(), 9)
+Connection._send = send_half
+"""
 BUSY_PARENT = """
 from agentworld.sweeps.pool import WorkerPool
 with WorkerPool(1) as pool:
@@ -67,6 +75,13 @@ def test_the_pool_outlasts_an_idle_death_an_exit_and_errors(tmp_path):
         pid = pool.submit(os.getpid).result()
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
+
+
+def test_a_worker_that_dies_while_it_sends_a_result_fails_only_that_run():
+    with WorkerPool(1) as pool:
+        with pytest.raises(WorkerLost, match="SIGKILL"):
+            pool.submit(exec, DEATH_IN_A_REPLY, {}).result()
+        assert pool.submit(int, "7").result() == 7
 
 
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM", "SIGINT"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,19 @@ def test_each_save_is_reported_once_however_the_editor_writes_it(tmp_path: Path)
     assert count_saves(saves) == 1
     saves.report_again()
     assert count_saves(saves) == 1, "when it could not be used"
+
+
+def test_a_link_is_followed_into_a_directory_that_is_created_again(tmp_path: Path) -> None:
+    link, target = tmp_path / "lake.py", tmp_path / "rules" / "lake.py"
+    link.symlink_to(target)
+    saves = FileWatcher(link, no_dependencies)
+    for _ in range(2):
+        target.parent.mkdir()
+        for text in ("one", "the next"):
+            target.write_text(text)
+            assert count_saves(saves) == 1
+        shutil.rmtree(target.parent)
+        assert count_saves(saves) == 0
 
 
 def test_a_file_that_is_still_being_written_is_not_reported(tmp_path: Path) -> None:
