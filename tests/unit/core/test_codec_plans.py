@@ -37,22 +37,42 @@ from tests.unit.core.world.agents import register
 KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "10", "9", "😀")
 
 
-def test_key_order_cache_is_bounded_and_holds_only_small_sorted_key_sets(monkeypatch: pytest.MonkeyPatch) -> None:
-    remembered: set[tuple[str, ...]] = set()
-    monkeypatch.setattr(codec_plans, "_ordered_key_cache", remembered)
+def test_key_order_cache_is_bounded_and_holds_only_small_key_sets(monkeypatch: pytest.MonkeyPatch) -> None:
+    remembered: dict[tuple[str, ...], tuple[str, ...]] = {}
+    monkeypatch.setattr(codec_plans, "_key_orders", remembered)
     for number in range(3000):
-        fast_value({f"key-{number:05}": 1})
-    assert len(remembered) == codec_plans._MAX_CACHE_ENTRIES
+        fast_value({f"key-{number:05}": 1, "a": 2})
+        assert 0 < len(remembered) <= codec_plans._MAX_CACHE_ENTRIES
     remembered.clear()
-    for value in ({"b": 1, "a": 2}, {"x" * 65: 1}, {f"k{number}": 1 for number in range(9)}, {"é": 1}):
-        for _ in range(2):
-            assert list(fast_value(value)) == list(checked_value(value, "value"))
-    assert remembered == set()
+    for value in ({"x" * 256: 1, "a": 2}, {f"k{number}": 1 for number in range(9)}, {"é": 1}):
+        assert list(fast_value(value)) == list(checked_value(value, "value"))
     with pytest.raises(Refused):
-        fast_value({1: 1})
+        fast_value({1: 1, "a": 2})
+    assert remembered == {}
     for _ in range(2):
-        assert fast_value({"a": [], "to": {"a": 1}}) == {"a": [], "to": {"a": 1}}
-    assert remembered == {("a", "to"), ("a",)}
+        assert list(fast_value({"to": {"a": 1}, "a": []})) == ["a", "to"]
+    assert remembered == {("to", "a"): ("a", "to")}
+
+
+def test_encoding_leaves_a_value_as_it_is():
+    value = {"a": [1, {"bb": -0.0, "c": (-0.0,)}], "b": ({"z": 1, "y": 2},)}
+    before = repr(value)
+    assert encode_value(value) == cbor2.dumps({"a": [1, {"c": [0.0], "bb": 0.0}], "b": [{"y": 2, "z": 1}]})
+    assert repr(value) == before
+
+
+@pytest.mark.parametrize("plain", [b"a", 1.5, "a", 1])
+def test_a_subclass_of_a_scalar_type_is_refused(plain: Any):
+    special = type("Special", (type(plain),), {})(plain)
+    for value in (special, [special], {"a": special}):
+        with pytest.raises(MalformedEncoding, match="must not contain a value of type Special"):
+            encode_value(value)
+
+
+def test_a_subclass_of_str_is_refused_as_a_key_even_if_the_order_of_equal_keys_is_cached():
+    encode_value({"a": 1, "b": 2})
+    with pytest.raises(MalformedEncoding, match="must have text keys"):
+        encode_value({type("Special", (str,), {})("a"): 1, "b": 2})
 
 
 @pytest.mark.slow
