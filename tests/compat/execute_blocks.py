@@ -1,4 +1,4 @@
-"""Execute the blocks of a world, and describe all results. This runs with the current code and with that of 0.4.0.
+"""Execute the blocks of a world, and describe all results. This runs with the current code and with that of a release.
 
 As a program, it reads lines with the hexadecimal genesis and blocks of one world, and answers each with a line of JSON.
 """

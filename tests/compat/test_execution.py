@@ -1,4 +1,4 @@
-"""A differential fuzzer: generated worlds give the same hashes, receipts and fuel as with the source of 0.4.0.
+"""A differential fuzzer: encodings, errors, scans, hashes, receipts and fuel are the same as with the source of 0.6.0.
 
 `EXECUTION_SEEDS=1000 make compat ARGS='-k test_execution'` runs the first thousand seeds.
 """
@@ -9,6 +9,7 @@ import json
 import select
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -16,52 +17,69 @@ from agentworld.modules import engine
 from agentworld_core.codec import encode
 from tests.bench.processes import build_environment
 from tests.compat import execute_blocks as program
+from tests.compat import kernel_cases
 from tests.effort import seeds
 from tests.releases import extract_release
 from tests.unit.generated.crowd import generate_crowd
 from tests.unit.generated.world import SCENARIOS, Scenario, generate_blocks
 
-RELEASE, VERSION = "d09390d0", 6
+RELEASE, VERSION = "5276d2dc", 7
 NEWEST_SCENARIOS = [
     Scenario(version=VERSION, script=True),
     Scenario(version=VERSION, batches=True),
     Scenario(version=5, upgrade_to=VERSION),
 ]
+OLDER_SCENARIOS = [Scenario(version=6, script=True), Scenario(version=6, batches=True), *SCENARIOS]
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """A function that executes blocks in a process with the release's source, which has no Rust extension."""
+def environment(tmp_path_factory):
+    """The environment of a process that imports the release's source, without the release's Rust extension."""
     source = tmp_path_factory.mktemp("release")
     extract_release(RELEASE, source, "node")
     (source / "node/agentworld_native.py").write_text("raise ImportError")
-    environment = build_environment([source / "node"])
+    environment = build_environment([source / "node", Path(__file__).parents[2]])
     locate = [sys.executable, "-c", "import agentworld_core; print(agentworld_core.__file__)"]
     assert subprocess.check_output(locate, env=environment, text=True, timeout=60).startswith(str(source))
-    command = [sys.executable, "-P", program.__file__]
+    return environment
+
+
+def serve(module, environment):
+    """Yield a function that sends a line of words to a module that runs as a program, and returns its answer."""
+    command = [sys.executable, "-P", module.__file__]
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
 
-        def execute(encodings):
-            print(*(data.hex() for data in encodings), file=child.stdin, flush=True)
+        def ask(*words):
+            print(*words, file=child.stdin, flush=True)
             assert select.select([child.stdout], [], [], 300)[0], "the release has not answered"
             return json.loads(child.stdout.readline())
 
-        yield execute
+        yield ask
         child.kill()
+
+
+@pytest.fixture(scope="module")
+def release(environment):
+    yield from serve(program, environment)
+
+
+@pytest.fixture(scope="module")
+def released_cases(environment):
+    yield from serve(kernel_cases, environment)
 
 
 def compare(blocks, release):
     encodings = [encode(blocks[0].genesis), *(encode(block.bundle) for block in blocks)]
-    expected = release(encodings)
+    expected = release(*(data.hex() for data in encodings))
     assert program.execute_blocks(encodings) == expected
     assert len(expected) == len(blocks)
 
 
 @pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 51, few=0, some=len(NEWEST_SCENARIOS)))
 def test_generated_worlds_have_the_results_of_the_release(seed, release):
-    scenarios = [*NEWEST_SCENARIOS, *SCENARIOS]
+    scenarios = [*NEWEST_SCENARIOS, *OLDER_SCENARIOS]
     compare(list(generate_blocks(seed, engine(), scenarios[seed % len(scenarios)])), release)
 
 
@@ -71,3 +89,8 @@ def test_generated_crowds_have_the_results_of_the_release(seed, release):
     codes = {receipt.code for block in blocks for receipt in block.execution.receipts}
     assert codes >= {"", "denied"}
     compare(blocks, release)
+
+
+@pytest.mark.parametrize("seed", seeds("EXECUTION_SEEDS", 100, few=0, some=3))
+def test_the_codec_the_tree_and_the_reader_have_the_results_of_the_release(seed, released_cases):
+    assert kernel_cases.run_cases(seed) == released_cases(seed)

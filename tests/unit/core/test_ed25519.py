@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from hypothesis import given
+from hypothesis import strategies as st
 
 from agentworld_core import signing
-from agentworld_core.signing import COFACTORED, openssl_accepts, strict, verify_bytes
+from agentworld_core.hashing import digest
+from agentworld_core.signing import COFACTORED, Ed25519Signer, openssl_accepts, strict, verify_bytes
+from tests.unit.core.curve import ORDER, CraftedSigner, mixed_signatures, odd_encodings
 from tests.unit.node.material import signer
 
-_ORDER = 2**252 + 27742317777372353535851937790883648493
 _IDENTITY = (1).to_bytes(32, "little")
 _IDENTITY_NOT_CANONICAL = (2**255 - 19 + 1).to_bytes(32, "little")
 _OF_ORDER_TWO = (2**255 - 20).to_bytes(32, "little")
@@ -19,7 +23,7 @@ GOOD = signer("ada").sign(DATA)
 
 
 def _beyond_the_order() -> bytes:
-    return GOOD[:32] + (int.from_bytes(GOOD[32:], "little") + _ORDER).to_bytes(32, "little")
+    return GOOD[:32] + (int.from_bytes(GOOD[32:], "little") + ORDER).to_bytes(32, "little")
 
 
 SIGNATURES = {
@@ -47,10 +51,10 @@ def test_verification_result_does_not_depend_on_the_library(
 ) -> None:
     if not quick:
         monkeypatch.setattr(signing, "_fast_verifier", lambda: None)
-    *given, expected = SIGNATURES[name]
-    assert verify_bytes(*given) is expected
-    if len(given[0]) == 32 and len(given[1]) == 64:
-        assert openssl_accepts(*given) is expected
+    *case, expected = SIGNATURES[name]
+    assert verify_bytes(*case) is expected
+    if len(case[0]) == 32 and len(case[1]) == 64:
+        assert openssl_accepts(*case) is expected
 
 
 @pytest.mark.parametrize("point", [_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR])
@@ -58,8 +62,8 @@ def test_small_order_keys_give_the_same_result_as_openssl(point: bytes) -> None:
     for number in range(16):
         data = bytes([number])
         for first in (_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR):
-            given = (point, first + bytes(32), data)
-            assert verify_bytes(*given) is openssl_accepts(*given)
+            case = (point, first + bytes(32), data)
+            assert verify_bytes(*case) is openssl_accepts(*case)
 
 
 def test_library_that_accepts_more_than_openssl_is_not_used() -> None:
@@ -82,3 +86,53 @@ def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypa
     assert asked == []
     assert not verify_bytes(KEY, GOOD, b"other")
     assert asked == [b"other"]
+
+
+def check_verdict(key, signature, data):
+    expected = openssl_accepts(key, signature, data)
+    assert verify_bytes(key, signature, data) is expected
+    return expected
+
+
+@pytest.mark.slow
+def test_known_edge_cases_get_the_verdict_of_openssl():
+    cases = [case for seed in range(3) for case in mixed_signatures(seed)]
+    cases += [
+        (key, point + scalar.to_bytes(32, "little"), digest(key))
+        for key in odd_encodings()
+        for point in odd_encodings()
+        for scalar in (0, 1, ORDER)
+    ]
+    assert {check_verdict(*case) for case in cases} == {True, False}
+
+
+SCALARS = st.integers(0, ORDER - 1)
+SMALL_COMPONENTS = st.integers(0, 7)
+
+
+@pytest.mark.slow
+@given(secret=SCALARS, nonce=SCALARS, in_key=SMALL_COMPONENTS, in_commitment=SMALL_COMPONENTS, data=st.binary())
+def test_small_order_components_match_openssl_and_non_canonical_scalars_fail(
+    secret, nonce, in_key, in_commitment, data
+):
+    signer = CraftedSigner(secret, nonce, in_key=in_key, in_commitment=in_commitment)
+    # The small components cancel out for about one message in eight, so both verdicts occur.
+    for suffix in range(16):
+        message = data + bytes([suffix])
+        check_verdict(signer.public_key, signer.sign(message), message)
+        assert not check_verdict(signer.public_key, signer.sign(message, extra_orders=1 + suffix % 8), message)
+
+
+@given(seed=st.binary(min_size=32, max_size=32), data=st.binary(), bit=st.integers(0, 96 * 8 - 1))
+def test_valid_signature_verifies_and_any_flipped_bit_fails(seed, data, bit):
+    signer = Ed25519Signer(seed)
+    signature = signer.sign(data)
+    assert check_verdict(signer.public_key, signature, data)
+    changed = (int.from_bytes(signer.public_key + signature, "little") ^ 1 << bit).to_bytes(96, "little")
+    assert not check_verdict(changed[:32], changed[32:], data)
+
+
+@given(st.binary(min_size=32, max_size=32), st.binary(max_size=600))
+def test_a_signer_gives_the_key_and_the_signature_that_openssl_gives(seed, data):
+    ours, key = Ed25519Signer(seed), Ed25519PrivateKey.from_private_bytes(seed)
+    assert (ours.public_key, ours.sign(data)) == (key.public_key().public_bytes_raw(), key.sign(data))

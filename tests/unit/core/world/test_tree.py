@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import pickle
 import random
 from dataclasses import replace
 
@@ -296,3 +298,16 @@ def test_the_half_byte_helpers_compute_slots_depths_and_prefixes():
     assert not shares_prefix(b"\x61", b"", 1)
     assert not shares_prefix(b"a", b"abc", 4)
     assert path_prefix(b"\x61\x62", 3) == b"\x61\x60"
+
+
+def test_a_tree_can_be_copied_and_pickled():
+    tree = Tree.of({b"key/%d" % number: bytes(500) for number in range(50)})
+    assert copy.deepcopy(tree) == tree
+    assert pickle.loads(pickle.dumps([tree, Tree.empty()])) == [tree, Tree.empty()]
+
+
+def test_versions_of_a_tree_share_the_snapshot_chunks_of_unchanged_nodes():
+    tree = Tree.of({b"a": bytes(5_000), b"b": bytes(5_000)})
+    for node in tree.subtrees(0):
+        node.chunk = (node.first.decode(), 7)
+    assert [node.chunk for node in tree.update({b"b": b""}).subtrees(0)] == [("a", 7), None]
