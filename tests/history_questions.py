@@ -104,7 +104,7 @@ async def check_answer(history, source, present, bounds, selection):
     notes = []
     reader = HistoryReader(source, tell=notes.append)
     try:
-        wanted = build_filter(kinds, agent=agent, table=None, row=row)
+        wanted = build_filter(kinds or None, agent=agent, row=row)
         batches = reader.read_records(wanted, await reader.find_heights(start, to))
         columns = [record.columns async for batch in batches for record in batch]
     except AgentWorldError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import json
 import logging
 import os
@@ -20,12 +19,12 @@ from agentworld_client.events import EventFilter
 from agentworld_client.formats.event_records import Record
 from agentworld_client.formats.pending_table import open_table
 from agentworld_client.history_reader import HistoryReader
-from agentworld_client.query.bounds import Bound, Moment, parse_bound
+from agentworld_client.query.bounds import Bound, Moment
 from agentworld_client.query.ranges import Note, log_note
-from agentworld_client.query.selection import build_filter
+from agentworld_client.query.selection import HeightOrTime, build_filter, parse_bounds
 from agentworld_core.errors import InvalidField
 from agentworld_util.child_process import agentworld_command
-from agentworld_util.clock import format_iso, unix_ms
+from agentworld_util.clock import format_iso
 
 __all__ = ["read_history"]
 
@@ -44,8 +43,8 @@ def read_history(
     agent: str | None = None,
     table: str | None = None,
     row: str | None = None,
-    start: int | str | datetime.date | None = None,
-    to: int | str | datetime.date | None = None,
+    start: HeightOrTime | None = None,
+    to: HeightOrTime | None = None,
     genesis_hash: str | None = None,
     token: str | None = None,
     ca_file: Path | str | None = None,
@@ -58,9 +57,10 @@ def read_history(
     ``source`` is a gateway's address, an archive, a data directory, or the ``s3://`` URL of a bucket, whose credentials
     and endpoint come from the AWS environment variables. ``token`` and ``ca_file`` are as for ``GatewayClient``.
 
-    ``kind`` is one or several event names, each of which may end with ``*``. ``agent``, ``table``, ``row`` and
-    ``genesis_hash`` are the options of the command. ``start`` and ``to`` are inclusive. Each is a height, a date, a
-    datetime, or a text such as ``"yesterday"``. A time without a zone is in this machine's zone, which a warning names.
+    ``kind`` is one or several event names, as a collection or separated by commas, each of which may end with ``*``.
+    ``agent`` selects the events that this agent has caused or is named in. ``table``, ``row`` and ``genesis_hash`` are
+    the options of the command. ``start`` and ``to`` are inclusive. Each is a height, a date, a datetime, or a text such
+    as ``"yesterday"``. A time without a zone is in this machine's zone, which a warning names.
 
     The rows wait in a temporary file until all blocks have been read. If the source lacks some of them, the iteration
     yields nothing, and raises an AgentWorldError that names them. A warning is logged if the range goes beyond the
@@ -71,10 +71,7 @@ def read_history(
         raise InvalidField(
             f"must be an address or a path, not a {type(source).__name__}", field="source", remedy=remedy
         )
-    kinds = [kind] if isinstance(kind, str) else [*(kind or ())]
-    wanted = build_filter([""] if kind is not None and not kinds else kinds, agent=agent, table=table, row=row)
-    now_ms = unix_ms()
-    bounds = parse_bound(start, field="start", now_ms=now_ms), parse_bound(to, field="to", now_ms=now_ms, is_end=True)
+    wanted, bounds = build_filter(kind, agent=agent, table=table, row=row), parse_bounds(start, to)
     if str(source).startswith("s3://"):
         options = {"source": source, "agent": wanted.agent, "row": wanted.row, "genesis-hash": genesis_hash}
         return _read_bucket(wanted.kinds, options | {"from": _format_bound(bounds[0]), "to": _format_bound(bounds[1])})

@@ -41,9 +41,11 @@ from agentworld_client.player import (
     open_agent,
     visible_blocks,
 )
+from agentworld_client.query.bounds import Moment
 from agentworld_client.query.extent import find_end
 from agentworld_client.query.ranges import Note, log_note, warn_of_late_start
 from agentworld_client.query.reader import EventReader
+from agentworld_client.query.selection import HeightOrTime, build_filter, parse_bounds
 from agentworld_client.submit import Agent
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -196,13 +198,13 @@ class ConnectedAgent:
 
     async def events(
         self,
-        start: int | None = None,
+        start: HeightOrTime | None = None,
         *,
         kind: str | Collection[str] = "*",
         follow: bool = True,
         agent: str | None = None,
     ) -> AsyncIterator[Event]:
-        """Yield the world's events in order from height ``start`` (default: the next block).
+        """Yield the world's events in order from ``start``, a height or a time (default: the next block).
 
         ``kind`` selects one or several event names, each of which may end with ``*``. ``agent`` selects the events that
         this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block, and
@@ -211,20 +213,14 @@ class ConnectedAgent:
 
         With the role Player, the agent must be registered, and gets only the events that it may see.
         """
-        kinds: tuple[str, ...]
-        if kind == "*":
-            kinds = ()
-        elif isinstance(kind, str):
-            kinds = (kind,)
-        else:
-            # An empty collection must match no event, whereas an empty filter would match all.
-            kinds = tuple(kind) or ("",)
-        wanted = EventFilter(kinds, agent)
+        wanted, (first, _) = build_filter(None if kind == "*" else kind, agent=agent), parse_bounds(start, None)
+        if isinstance(first, Moment):
+            first = max((await EventReader(self.client).find_heights(first, None, is_live=True)).start, 1)
         if self.client.is_player:
-            events = self._visible_events(start, wanted, follow=follow)
+            events = self._visible_events(first, wanted, follow=follow)
         else:
-            to = None if follow else await self._find_last_height(start)
-            blocks = self.client.events(start, to=to, wanted=wanted)
+            to = None if follow else await self._find_last_height(first)
+            blocks = self.client.events(first, to=to, wanted=wanted)
             events = (Event.from_json(event) async for block in blocks for event in block["events"])
         names = set[str]()
         async for event in events:

@@ -131,6 +131,8 @@ class EventFilter:
     def __post_init__(self) -> None:
         if self.agent is not None:  # with an invalid id, the reader would wait forever
             check_id(self.agent, field="agent")
+        if any("," in kind for kind in self.kinds):  # a node receives all kinds as one text, and splits it
+            object.__setattr__(self, "kinds", self.of(",".join(self.kinds), None).kinds)
 
     @classmethod
     def of(cls, kinds: str, agent: str | None, row: str | None = None) -> EventFilter:

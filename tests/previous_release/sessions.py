@@ -321,6 +321,7 @@ SESSIONS = {
     "private-state": Session([
         private.save(2, "auction.py"),
         private.script(3),
+        prepare("sed s/agent=/seen_by=/ block_3.py > upgraded.py && python upgraded.py"),  # the changelog's step
         private.shell(5),
         private.script(4, "{}\nimport asyncio\nfrom agentworld.world import World\n"
             'print(asyncio.run(play(World("auction.py").connect)))',

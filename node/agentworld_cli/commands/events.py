@@ -87,7 +87,7 @@ async def events(
         agentworld events --row accounts/ada --source world.tar
     """
     bounds = parse_range(start, to)
-    wanted = build_filter(kinds or (), agent=agent, table=table, row=row, prefix="--")
+    wanted = build_filter(kinds or None, agent=agent, table=table, row=row, prefix="--")
     if source and (bucket or (filename and not source.startswith("s3://"))):
         raise typer.BadParameter("specify either --source, or a bucket with --bucket or --file", param_hint="--source")
     opening: AbstractAsyncContextManager[WorldSource]

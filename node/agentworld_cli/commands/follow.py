@@ -68,7 +68,7 @@ async def follow(
         agentworld follow --from 1 --no-follow --agent ada
     """
     first_bound, last_bound = parse_range(start, to)
-    wanted = build_filter(kinds or (), agent=agent, table=table, row=row, prefix="--")
+    wanted = build_filter(kinds or None, agent=agent, table=table, row=row, prefix="--")
     is_to_head = to is not None and last_bound is None
     async with open_source(source) if source else GatewayClient(",".join(gateways)) as world_source:
         reader = HistoryReader(world_source, key=key, agent=wanted.agent, bound_names=BOUND_NAMES, tell=print_note)

@@ -16,6 +16,7 @@ from agentworld_client.events import EventFilter, records_of
 from agentworld_client.formats.event_records import Record, build_table
 from agentworld_client.formats.event_text import HIDDEN_KINDS
 from agentworld_client.formats.json_format import payload_document
+from agentworld_client.query.bounds import Bound
 from agentworld_client.query.extent import SILENCE_SECONDS, Gateway
 from agentworld_client.query.ranges import Note, RangeFinder
 from agentworld_client.query.unmatched import (
@@ -76,10 +77,7 @@ class EventReader(RangeFinder):
     async def explain_unmatched(self, wanted: EventFilter, names: Collection[str]) -> None:
         """Warn about each name in a filter that the world lacks. ``names`` are those of the selected events."""
         state = self._open_latest_state()
-        kinds = [*wanted.kinds]
-        if not getattr(self._source, "is_in_process", False):  # a node takes "a,b" as two kinds
-            kinds = [part.strip() for kind in kinds for part in kind.split(",")]
-        kinds = [kind for kind in kinds if not any(kind_matches(kind, name) for name in names)]
+        kinds = [kind for kind in wanted.kinds if not any(kind_matches(kind, name) for name in names)]
         is_player = isinstance(self._source, Gateway) and self._source.is_player
         try:
             messages = await explain_kinds(state, kinds, is_player=is_player)
@@ -155,15 +153,12 @@ class EventReader(RangeFinder):
 
 
 async def read_table(
-    source: WorldSource, kind: str | Collection[str], *, start: int, to: int | None, tell: Callable[[Note], None]
+    source: WorldSource, wanted: EventFilter, bounds: tuple[Bound | None, Bound | None], *, tell: Callable[[Note], None]
 ) -> list[dict[str, Any]]:
     """Implement ``GatewayClient.table`` and ``World.table``."""
-    kinds = (kind,) if isinstance(kind, str) else tuple(kind)
-    if not any(kinds):
-        return []
-    reader, is_raw = EventReader(source, tell=tell), kinds == ("*",)
-    heights = await reader.find_heights(start, to or None)
-    batches = reader.read_records(EventFilter(() if is_raw else kinds), heights, is_raw=is_raw)
+    reader, is_raw = EventReader(source, tell=tell), wanted.kinds == ("*",)
+    heights = await reader.find_heights(*bounds)
+    batches = reader.read_records(EventFilter(agent=wanted.agent) if is_raw else wanted, heights, is_raw=is_raw)
     return build_table([record async for batch in batches for record in batch])
 
 

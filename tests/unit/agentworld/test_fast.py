@@ -101,7 +101,7 @@ def test_queries_return_results_events_and_earlier_states(world):
     assert [(row["height"], row["value"]) for row in world.history("shop", "gold")] == [(3, 6), (4, 7)]
     assert [row["amount"] for row in world.table("shop.earned")] == [6, 1]
     assert [event.data["amount"] for event in world.events("shop.*", start=4)] == [1]
-    assert [event.name for event in world.events(agent="bob", start=2)] == ["action.rejected"]
+    assert [event.name for event in world.events(seen_by="bob", start=2)] == ["action.rejected"]
     assert (ada.view()["views"], world.view("ada", 3)["views"]) == ({"shop": 7}, {"shop": 6})
 
 
@@ -327,7 +327,7 @@ def test_unrecorded_world_keeps_its_last_step(shop):
     ada = world.agent("ada")
     world.step([ada.action("shop.earn")], ms=3_000)
     assert [event.height for event in world.events(["step.beat", "shop.earned"], start=2)] == [2, 3, 4, 4]
-    assert len(world.events("shop.earned", start=2, agent="ada")) == 1
+    assert len(world.events("shop.earned", start=2, seen_by="ada")) == 1
     assert world.fork("next").rows("shop", "gold") == {"ada": 1}
     for query in (world.events, world.table, world.verify, lambda: world.history("shop", "gold")):
         with pytest.raises(NotAvailable, match="record=True"):

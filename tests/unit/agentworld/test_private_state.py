@@ -377,7 +377,7 @@ def test_a_recorded_build_that_does_not_check_recipients_keeps_its_results(tmp_p
     context.run(RECORDED_BUILDS.set, (stored,))
     world = context.run(World, path, strict=True, **mode)
     world.agent("ada").act("open.tell", to="bob")
-    assert "open.told" in [event.name for event in world.events("open.*", agent="ada")]
+    assert "open.told" in [event.name for event in world.events("open.*", seen_by="ada")]
 
 
 PUBLIC_PACK = PACK.replace(", private=True", "")

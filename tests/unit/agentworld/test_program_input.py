@@ -67,10 +67,10 @@ def test_a_step_takes_a_single_action_and_explains_other_values(world):
 def test_an_agent_is_named_by_its_id_or_its_handle(world):
     ada = world.agent("ada")
     ada.act("clinic.dose")
-    assert len(world.events("clinic.dosed", agent=ada)) == 1
+    assert len(world.events("clinic.dosed", seen_by=ada)) == 1
     assert world.view(ada) == world.view("ada")
     with pytest.raises(NotFound, match="is not registered"):
-        world.events(agent="adda")
+        world.events(seen_by="adda")
     with pytest.raises(InvalidField, match="not a value of type int"):
         world.agents(range(3))
 

@@ -98,7 +98,7 @@ def test_a_move_in_the_tournament_is_sealed_until_the_opponent_has_moved():
         world = World([ROOT / "examples/tournament/dilemma.py"], strict=True, fast=True, TURNS=1)
         ada, bob = world.agents(["ada", "bob"])
         ada.act("dilemma.play", against="bob", move=move)
-        seen_by_bob.append((bob.view(), world.events(agent="bob")))
+        seen_by_bob.append((bob.view(), world.events(seen_by="bob")))
     assert seen_by_bob[0] == seen_by_bob[1]
     with pytest.raises(ActionNotTaken, match="already moved"):
         ada.act("dilemma.play", against="bob", move="C")

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 import re
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -19,14 +20,14 @@ from agentworld_client.events import EventFilter
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import Moment
 from agentworld_client.query.extent import End
-from agentworld_core.errors import NotAvailable, NotFound
+from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_util.child_process import agentworld_command
 from agentworld_util.clock import unix_ms
 from tests.effort import seeds
 from tests.history_questions import ask_random_questions, read_everything
 from tests.unit.cli.commands.test_events import HOUR_MS, MARKET
 from tests.unit.cli.commands.test_proposal import done
-from tests.unit.cli.test_cli import invoke
+from tests.unit.cli.test_cli import invoke, lines
 
 pytestmark = pytest.mark.slow
 
@@ -69,6 +70,80 @@ async def test_random_questions_get_the_plain_answer_or_an_explanation(day, seed
         present = {source: range((await source.tip()).height + 1) for source in (*sources, world._gateway)}
         outcomes = await ask_random_questions(seed, history, present, NAMES, count=40)
     assert outcomes.keys() == {"complete", "misnamed", "shortened", "refused"}
+
+
+async def ask_every_reader(day, kind, **question):
+    """Return the height and the name of each selected event, or the field that is refused, by reader."""
+    world, archive = day[0], day[1] / "night.tar"
+    flags = {"agent": "--agent", "start": "--from", "to": "--to"}
+    words = [*([kind] if isinstance(kind, str) else kind), *(f"{flags[name]}={question[name]}" for name in question)]
+
+    async def print_rows():
+        printed = await asyncio.to_thread(invoke, "events", "--source", archive, "-ojson", *words)
+        if printed.exit_code:
+            raise InvalidField(printed.stderr, field=re.search("kind|agent", printed.stderr)[0])
+        return lines(printed)
+
+    async def stream():
+        events = me.events(question.get("start", 1), kind=kind, agent=question.get("agent"), follow=False)
+        return [event async for event in events]
+
+    readers = {
+        "read_history": lambda: asyncio.to_thread(lambda: [*read_history(archive, kind, **question)]),
+        "World.table": lambda: asyncio.to_thread(world.table, kind, **question),
+        "World.events": lambda: asyncio.to_thread(world.events, kind, **question, seen_by=None),
+        "GatewayClient.table": lambda: me.client.table(kind, **question),
+    }
+    if kind != []:
+        readers["agentworld events"] = print_rows
+    if "to" not in question:
+        readers["ConnectedAgent.events"] = stream
+    answers = {}
+    async with world.connect(agent="ada") as me:
+        for name, read in readers.items():
+            try:
+                found = await read()
+            except InvalidField as error:
+                answers[name] = error.field
+            else:
+                answers[name] = [(e["height"], e["event"]) if type(e) is dict else (e.height, e.name) for e in found]
+    return answers
+
+
+@pytest.mark.parametrize(
+    ("question", "expected"),
+    [
+        ({"kind": "market.traded, agent.moved"}, 28),
+        ({"kind": ["market.*,agent.moved", "action.rejected"]}, 33),
+        ({"kind": "market.traded", "agent": "bob"}, 7),
+        ({"kind": "market.traded", "agent": "agent/ada", "start": 4, "to": "7"}, 2),
+        ({"kind": "market.traded", "start": "2026-01-01T20:00Z"}, 4),
+        ({"kind": "market.traded", "to": datetime.datetime(2026, 1, 1, 3, tzinfo=datetime.UTC)}, 3),
+        ({"kind": "*", "agent": "bob", "start": 2, "to": 2}, 1),
+        ({"kind": "*", "to": 0}, 0),
+        ({"kind": "market.*.x"}, "kind"),
+        ({"kind": ""}, "kind"),
+        ({"kind": []}, "kind"),
+        ({"kind": "*", "agent": "Bob!"}, "agent"),
+    ],
+    ids=str,
+)
+async def test_the_same_arguments_mean_the_same_to_every_reader(day, question, expected):
+    answers = await ask_every_reader(day, **question)
+    answer = answers["read_history"]
+    assert answers == dict.fromkeys(answers, answer)
+    assert (answer if isinstance(answer, str) else len(answer)) == expected
+
+
+def test_a_program_that_means_the_events_that_an_agent_sees_is_not_given_those_that_concern_it(day):
+    world = day[0]
+    with pytest.raises(InvalidField, match="pass seen_by= instead"):
+        world.events("market.traded", agent="bob")
+    assert len(world.events("market.traded", seen_by="bob")) == 23
+    assert len(world.events("market.traded", seen_by="bob", agent="bob", start=-1)) == 7
+    assert world.events("market.traded", seen_by="ada", agent="bob") == []  # a player sees only its own causes
+    with pytest.raises(NotFound, match="there is no agent bobb"):
+        world.table(agent="bobb")
 
 
 async def test_an_archive_can_be_read_by_many_threads_at_once(day):
@@ -288,9 +363,8 @@ def test_the_warnings_about_a_bucket_are_logged(day, caplog, capsys, monkeypatch
     assert (from_bucket, capsys.readouterr().err) == (from_archive, "")
 
 
-async def test_kinds_that_a_node_splits_at_commas_are_judged_one_by_one(day, monkeypatch):
+async def test_kinds_that_are_separated_by_commas_are_judged_one_by_one(day):
     notes, gateway = [], day[0]._gateway
-    monkeypatch.setattr(gateway, "is_in_process", False)
     wanted = EventFilter(("market.traded,market.noted",))
     await HistoryReader(gateway, tell=notes.append).explain_unmatched(wanted, {"market.traded"})
     assert not notes

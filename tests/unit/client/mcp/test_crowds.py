@@ -87,7 +87,7 @@ async def test_pages_in_any_order_have_the_events_that_a_gateway_shows(create_wo
         chatter(world, chance)
     async with world.connect(agents=["a0", "a1"]) as agents:
         for agent in agents:
-            expected = world.events(agent=agent.id)
+            expected = world.events(seen_by=agent.id)
             for start in chance.sample(range(1, world.height + 3), world.height + 2):
                 events = [*map(Event.from_json, (await agent.player.events(start))["events"])]
                 assert events == [event for event in expected if start <= event.height < start + 3]
