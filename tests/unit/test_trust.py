@@ -220,7 +220,7 @@ KNOWN_SITES = {
     # These use apply_trust_policy.
     "agentworld/studies/openai_model.py": 2,
     "agentworld_client/bucket/workload_identity.py": 1,
-    "agentworld_client/connection/transport.py": 1,
+    "agentworld_client/connection/transport.py": 2,
     "agentworld_util/ca_bundle.py": 2,
     "agentworld_util/certificates.py": 3,
     "agentworld_node/alerts/sinks.py": 1,

@@ -198,7 +198,7 @@ class ActionSender:
         if socket.blocks(action):  # the gateway expects an earlier action, which has been given up
             socket.retire()
             return None
-        future = socket.send(action, attempt.deadline)
+        future = await socket.send(action, attempt.deadline)
         place.note_sent(socket, future)
         result = await future
         if result is None:
@@ -319,18 +319,15 @@ class ActionSender:
         address, credentials, _ = target
         # Half of the attempt's time is left for HTTP.
         async with asyncio.timeout(min(HANDSHAKE_SECONDS, self._transport.request_timeout / 2)):
-            upgraded = await self._transport.open_socket(address, credentials, path=path)
+            upgraded, response = await self._transport.open_socket(address, credentials, path=path)
             socket = ActionSocket(
                 upgraded,
-                url,
+                response,
+                url=url,
                 on_failure=partial(self._fall_back, url),
                 timeout_seconds=self._transport.request_timeout,
             )
-            try:
-                await socket.confirm()
-            except BaseException:
-                socket.close()
-                raise
+            await socket.confirm()
         return socket
 
     def _end_handshake(self, handshake: _Handshake) -> None:

@@ -11,8 +11,8 @@ up to its action, and ``progress`` explains how the bytes after that position ar
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import aiohttp
@@ -24,7 +24,6 @@ from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, MalformedEncoding
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.websocket import MASK_BYTES, build_frame
 from agentworld_util.redaction import without_credentials
 
 CHECK_SECONDS = 5.0
@@ -33,7 +32,8 @@ IDLE_CHECKS = 6
 """An unused connection is closed after this many checks. Many load balancers forget it silently after a minute."""
 MAX_REFUSED_LANES = 65_536
 _MIN_TIMER_SECONDS = 0.05  # limits how often the timer scans all unanswered actions
-_FLUSH_BYTES = 32 * 1024  # the gateway can verify these actions while the program signs more
+_FRAME_HEADER_BYTES = 8  # for the usual size of an action
+_MAX_WRITE_BUFFER_BYTES = 2**30
 _MIN_MOVED_BYTES = 1024  # the kernel of a suspended gateway still acknowledges pings and a few actions
 _NORMAL_CLOSURE = aiohttp.WSCloseCode.OK.to_bytes(2)
 _REFUSED_MESSAGE_CODES = (
@@ -78,6 +78,7 @@ class _Sent:
 class ActionSocket:
     """An upgraded connection to the gateway at ``url``. Call ``confirm``, and then keep ``run`` running.
 
+    ``response`` is the answer to the handshake, which owns the connection.
     ``on_failure`` is called at most once, if the connection fails in a way that another one would probably repeat.
     ``timeout_seconds`` is the silence that an action tolerates while it is on its way.
     """
@@ -85,19 +86,21 @@ class ActionSocket:
     def __init__(
         self,
         socket: aiohttp.ClientWebSocketResponse,
-        url: str,
+        response: aiohttp.ClientResponse,
         *,
+        url: str,
         on_failure: Callable[[], None],
         timeout_seconds: float,
     ):
         self._socket, self._url, self._on_failure = socket, url, on_failure
-        # aiohttp needs a system call for each message, and cannot close a connection without waiting for its peer.
-        self._response = socket._response  # noqa: SLF001
-        connection = self._response.connection
+        self._response, connection = response, response.connection
         if connection is None or connection.transport is None:
             self._response.close()
             raise aiohttp.ServerDisconnectedError
         self._transport = connection.transport
+        # A write must never wait, or it would delay the deadlines and the close. The buffer holds only unanswered
+        # actions, which their callers keep in memory anyway.
+        self._transport.set_write_buffer_limits(high=_MAX_WRITE_BUFFER_BYTES)
         self._loop = asyncio.get_running_loop()
         self._unanswered: dict[str, _Sent] = {}
         self._timeout_seconds = timeout_seconds
@@ -105,7 +108,8 @@ class ActionSocket:
         self._confirmed_end = self._sampled_end = 0  # how far the gateway has read: now, and at the previous sample
         self._unconfirmed_bytes = 0  # they have left this machine, and may be queued in a proxy
         self._refused_nonces: dict[Lane, set[int]] = {}
-        self._outbox = bytearray()
+        self._reading_task: asyncio.Task[Any] | None = None
+        self._ping_task: asyncio.Task[None] | None = None
         self._check_at = self._loop.time() + CHECK_SECONDS
         self._timer = self._loop.call_at(self._check_at, self._on_timer)
         self._silent_checks = self._idle_checks = 0
@@ -116,15 +120,20 @@ class ActionSocket:
 
     async def confirm(self) -> None:
         """Exchange a ping, because a proxy may accept the upgrade and then forward nothing. Raises ClientError."""
-        self._write(aiohttp.WSMsgType.PING)
-        message = await self._socket.receive()
-        if message.type is aiohttp.WSMsgType.PING:
-            self._write(aiohttp.WSMsgType.PONG, message.data)
-        elif message.type is not aiohttp.WSMsgType.PONG:
-            raise aiohttp.ServerDisconnectedError
+        try:
+            await self._write(aiohttp.WSMsgType.PING)
+            message = await self._socket.receive()
+            if message.type is aiohttp.WSMsgType.PING:
+                await self._write(aiohttp.WSMsgType.PONG, message.data)
+            elif message.type is not aiohttp.WSMsgType.PONG:
+                raise aiohttp.ServerDisconnectedError
+        except BaseException:
+            await self._disconnect()
+            raise
 
     async def run(self) -> None:
-        """Deliver results until the connection ends."""
+        """Deliver results until the connection ends, and then cancel the current task."""
+        self._reading_task = asyncio.current_task()
         try:
             while not self._is_closed:
                 message = await self._socket.receive()
@@ -132,7 +141,7 @@ class ActionSocket:
                 if message.type is aiohttp.WSMsgType.BINARY:
                     self._deliver(message.data)
                 elif message.type is aiohttp.WSMsgType.PING:
-                    self._write(aiohttp.WSMsgType.PONG, message.data)
+                    await self._write(aiohttp.WSMsgType.PONG, message.data)
                 elif message.type is not aiohttp.WSMsgType.PONG:
                     self.has_refused_message = message.data in _REFUSED_MESSAGE_CODES
                     self._lose(f"{message.type.name} {message.data}")
@@ -140,7 +149,7 @@ class ActionSocket:
             self._report_failure()
             self._lose(f"invalid result: {error}")
         finally:
-            self.close()
+            await self._disconnect()
 
     def awaits(self, action: ActionEnvelope) -> bool:
         """Return whether a result with the id of this action is outstanding."""
@@ -151,12 +160,12 @@ class ActionSocket:
         nonces = self._refused_nonces.get(lane_of(action))
         return nonces is not None and min(nonces) < action.nonce
 
-    def send(self, action: ActionEnvelope, deadline: float) -> asyncio.Future[Result | None]:
+    async def send(self, action: ActionEnvelope, deadline: float) -> asyncio.Future[Result | None]:
         """Send an action, and return a future for its result, which is None if the connection ends first.
 
         The future raises GatewayUnreachable at the loop time ``deadline``, or later if the link is still busy with it.
         """
-        self._write(aiohttp.WSMsgType.BINARY, encode(action))
+        await self._write(aiohttp.WSMsgType.BINARY, encode(action))
         future: asyncio.Future[Result | None] = self._loop.create_future()
         self._unanswered[action.action_id] = _Sent(action, future, deadline, self._meter.written_bytes)
         self._idle_checks = 0
@@ -181,11 +190,9 @@ class ActionSocket:
             return
         self._is_closed, self.takes_actions = True, False
         self._timer.cancel()
-        self._outbox.clear()
-        self._write(aiohttp.WSMsgType.CLOSE, _NORMAL_CLOSURE)
-        self._flush()
-        self._transport.abort()
-        self._response.close()
+        for task in (self._reading_task, self._ping_task):
+            if task is not None:
+                task.cancel()
         for sent in self._unanswered.values():
             if not sent.future.done():
                 sent.future.set_result(None)
@@ -271,21 +278,20 @@ class ActionSocket:
             return
         self._silent_checks += 1
         if self._silent_checks == 2:
-            self._write(aiohttp.WSMsgType.PING)
+            self._ping_task = self._loop.create_task(self._write(aiohttp.WSMsgType.PING), name="action-socket-ping")
         elif self._silent_checks > 2 + self._unconfirmed_bytes // (PROXY_BYTES_PER_SECOND * CHECK_SECONDS):
             self._lose("no response to a ping")
 
-    def _write(self, opcode: int, data: bytes = b"") -> None:
-        """Queue a frame. The frames of one turn of the event loop are written together."""
-        if not self._outbox:
-            self._loop.call_soon(self._flush)
-        frame = build_frame(opcode, data, mask=os.urandom(MASK_BYTES))
-        self._outbox += frame
-        self._meter.written_bytes += len(frame)
-        if len(self._outbox) >= _FLUSH_BYTES:
-            self._flush()
+    async def _write(self, opcode: aiohttp.WSMsgType, data: bytes = b"") -> None:
+        """Send a frame, without letting another task run."""
+        self._meter.written_bytes += _FRAME_HEADER_BYTES + len(data)
+        with suppress(aiohttp.ClientConnectionResetError):  # ``run`` learns of the loss too, and reports it
+            await self._socket.send_frame(data, opcode)
 
-    def _flush(self) -> None:
-        data, self._outbox = self._outbox, bytearray()
-        if data and not self._transport.is_closing():
-            self._transport.write(data)
+    async def _disconnect(self) -> None:
+        """Close the connection. aiohttp's own ``close`` would wait for the gateway."""
+        self.close()
+        await self._write(aiohttp.WSMsgType.CLOSE, _NORMAL_CLOSURE)
+        if not self._transport.is_closing():
+            self._transport.abort()
+        self._response.close()

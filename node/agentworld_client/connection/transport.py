@@ -329,16 +329,36 @@ class HttpTransport:
 
     async def open_socket(
         self, address: str, credentials: Credentials, *, path: str
-    ) -> aiohttp.ClientWebSocketResponse:
-        """Open a WebSocket at an address from ``resolve``. Raises the errors of aiohttp, and follows redirects."""
-        return await self._require_session().ws_connect(
-            address + path,
-            headers=_with_token({}, credentials),
-            ssl=_ssl_option(address, credentials.tls or choose_tls_context(self._require_session(), address)),
-            max_msg_size=self.max_answer_bytes,
-            autoclose=False,
-            autoping=False,
-        )
+    ) -> tuple[aiohttp.ClientWebSocketResponse, aiohttp.ClientResponse]:
+        """Open a WebSocket at an address from ``resolve``, and return it with the response to its handshake.
+
+        Raises the errors of aiohttp, and follows redirects.
+        """
+        session, responses = self._require_session(), []
+
+        async def keep_response(
+            request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+        ) -> aiohttp.ClientResponse:
+            responses.append(await send(request))
+            return responses[-1]
+
+        # Only a middleware sees the response, and ``ws_connect`` takes its middlewares from the session.
+        async with aiohttp.ClientSession(
+            connector=session.connector,
+            connector_owner=False,
+            cookie_jar=session.cookie_jar,
+            timeout=session.timeout,
+            middlewares=[keep_response],
+        ) as handshake_session:
+            socket = await handshake_session.ws_connect(
+                address + path,
+                headers=_with_token({}, credentials),
+                ssl=_ssl_option(address, credentials.tls or choose_tls_context(session, address)),
+                max_msg_size=self.max_answer_bytes,
+                autoclose=False,
+                autoping=False,
+            )
+        return socket, responses[-1]
 
     async def _send(
         self,

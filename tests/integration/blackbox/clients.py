@@ -50,9 +50,14 @@ class Clients:
         """Open two clients for each node. The one that follows no redirects uses only HTTP."""
         send = ActionSocket.send
 
+        def note_route(future: asyncio.Future[Any]) -> None:
+            if not future.cancelled() and future.exception() is None and future.result():
+                future.result()["route"] = "socket"
+
         async def noting_send(socket: ActionSocket, action: ActionEnvelope, deadline: float) -> Any:
-            result = await send(socket, action, deadline)
-            return result and {**result, "route": "socket"}
+            future = await send(socket, action, deadline)
+            future.add_done_callback(note_route)  # it runs before the caller, which awaits the future later
+            return future
 
         async with AsyncExitStack() as stack:
             stack.enter_context(mock.patch.object(ActionSocket, "send", noting_send))
