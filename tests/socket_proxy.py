@@ -8,9 +8,11 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
+from websockets.frames import BINARY, CLOSE, PING, PONG, Frame
+from websockets.utils import apply_mask
+
 from agentworld_core.codec import decode
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.websocket import BINARY, CLOSE, PING, PONG, apply_mask, build_frame
 
 STAGES = ("handshake", "upgrade", "ping", "pong", "action", "result")
 """The pieces of a WebSocket connection, in the order in which they pass the proxy."""
@@ -28,7 +30,7 @@ class _Answer(ConnectionResetError):
 
     def __init__(self, code: int):
         page = b"HTTP/1.1 %d No\r\nContent-Type: text/html\r\nContent-Length: 6\r\nConnection: close\r\n\r\n<html>"
-        self.data = page % code if code < 1000 else build_frame(CLOSE, code.to_bytes(2))
+        self.data = page % code if code < 1000 else Frame(CLOSE, code.to_bytes(2)).serialize(mask=False)
 
 
 class SocketProxy:

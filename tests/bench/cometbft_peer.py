@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Any, Self
 
 import uvloop
+from websockets.frames import TEXT
 
-from agentworld_core.websocket import TEXT
 from agentworld_util.os_errors import raise_open_file_limit
 from tests.bench.generator import TIMEOUT_SECONDS, Connection, Generator, Target, build_frame, opened
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all

@@ -14,12 +14,13 @@ import ssl
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Generator as Parser
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from agentworld_core import websocket
-from agentworld_core.websocket import BINARY, CLOSE, FINAL, PING, PONG, TEXT, parse_header
+from websockets.frames import BINARY, CLOSE, PING, PONG, TEXT, Frame, Opcode
+from websockets.streams import StreamReader
 
 TIMEOUT_SECONDS = 300
 _CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
@@ -51,9 +52,9 @@ class Target:
         return f"{method} {path} HTTP/1.1\r\n{lines}\r\n".encode() + body
 
 
-def build_frame(payload: bytes, kind: int = BINARY) -> bytes:
+def build_frame(payload: bytes, kind: Opcode = BINARY) -> bytes:
     """Return a client's WebSocket frame."""
-    return websocket.build_frame(kind, payload, mask=b"mask")
+    return Frame(kind, payload).serialize(mask=True)
 
 
 class Connection(asyncio.Protocol):
@@ -63,6 +64,8 @@ class Connection(asyncio.Protocol):
         self._target = target
         self._on_answer = on_answer
         self._buffer = b""
+        self._frames = StreamReader()
+        self._parser = self._take_frames()
         self._opened = asyncio.get_running_loop().create_future()
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Gets the reason when the connection ends."""
@@ -90,10 +93,13 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
-        is_complete = True
-        while self._buffer and is_complete:
-            is_upgraded = self._target.socket_path and self._opened.done()
-            is_complete = self._take_frame() if is_upgraded else self._take_response()
+        while self._buffer and not (self._target.socket_path and self._opened.done()):
+            if not self._take_response():
+                return
+        if self._buffer:
+            self._frames.feed_data(self._buffer)
+            self._buffer = b""
+            next(self._parser)
 
     def _take_response(self) -> bool:
         head, found, rest = self._buffer.partition(b"\r\n\r\n")
@@ -111,26 +117,21 @@ class Connection(asyncio.Protocol):
             self._opened.set_result(None)
         return True
 
-    def _take_frame(self) -> bool:
-        buffer = self._buffer
-        if (header := parse_header(buffer)) is None:
-            return False
-        kind, (start, size) = buffer[0] ^ FINAL, header  # a fragment matches no opcode
-        if len(buffer) < start + size:
-            return False
-        payload, self._buffer = buffer[start : start + size], buffer[start + size :]
-        if kind in (BINARY, TEXT):
-            self._on_answer(self, payload)
-        elif kind == PING:
-            self.transport.write(build_frame(payload, PONG))
-        elif kind == CLOSE:
-            self._abort(f"close code {int.from_bytes(payload[:2])} {payload[2:]!r}")
-        else:
-            self._abort(f"unexpected frame {buffer[0]:#x}")
-        return True
+    def _take_frames(self) -> Parser[None, None, None]:
+        while True:
+            frame = yield from Frame.parse(self._frames.read_exact, mask=False)
+            if frame.fin and frame.opcode in (BINARY, TEXT):
+                self._on_answer(self, bytes(frame.data))
+            elif frame.opcode is PING:
+                self.transport.write(build_frame(frame.data, PONG))
+            elif frame.opcode is CLOSE:
+                self._abort(f"close code {int.from_bytes(frame.data[:2])} {bytes(frame.data[2:])!r}")
+            else:
+                self._abort(f"unexpected frame {frame}")
 
     def _abort(self, reason: str) -> None:
         self._reason, self._buffer = reason, b""
+        self._frames.discard()
         self.transport.abort()
 
 

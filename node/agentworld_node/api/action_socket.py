@@ -19,16 +19,16 @@ from collections import OrderedDict
 from contextlib import closing
 from typing import cast
 
-from aiohttp import WSCloseCode, web
+from aiohttp import web
+from websockets.frames import CloseCode, Opcode
 
 from agentworld_core.codec import decode, encode_nested
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope
-from agentworld_core.websocket import BINARY, CLOSE, PING, PONG, build_frame
 from agentworld_node.api.action_stream import MAX_UNANSWERED_BYTES, ActionStream
 from agentworld_node.api.budget import FREE_BYTES
 from agentworld_node.api.connections import PIECE_BYTES, Connection, connection_of
-from agentworld_node.api.frames import FrameError, FrameReader, answer_close, build_close_frame
+from agentworld_node.api.frames import FrameError, FrameReader, answer_close, build_close_frame, build_frame
 from agentworld_node.api.handshake import build_handshake_response, check_origin
 from agentworld_node.api.submission import Submitter, parse_wait
 from agentworld_node.gateway.client_admission import stopping_error
@@ -209,13 +209,13 @@ class ActionSocket(asyncio.Protocol):
         """Return the reason why the client may no longer submit, and close the socket if there is one."""
         if self._final_error is None and (error := self._guard.recheck(self._connection)):
             self._final_error = error
-            self._close(WSCloseCode.POLICY_VIOLATION, str(error))
+            self._close(CloseCode.POLICY_VIOLATION, str(error))
         return self._final_error
 
     def fail(self) -> None:
         """Close the socket after an unexpected error, which the caller has logged."""
         self._final_error = AgentWorldError("internal server error; see the node's log for details")
-        self._close(WSCloseCode.INTERNAL_ERROR, str(self._final_error))
+        self._close(CloseCode.INTERNAL_ERROR, str(self._final_error))
 
     def abort(self) -> None:
         """Close the connection at once."""
@@ -255,7 +255,7 @@ class ActionSocket(asyncio.Protocol):
             if self._delayed_close is not None:
                 self._close(*self._delayed_close)
         if now - self._active_at >= IDLE_SECONDS:
-            self._close(WSCloseCode.GOING_AWAY, f"the socket was idle for {IDLE_SECONDS:g} s; open a new one")
+            self._close(CloseCode.GOING_AWAY, f"the socket was idle for {IDLE_SECONDS:g} s; open a new one")
 
     def shut_down(self) -> None:
         """Send the current result of every action in the mempool, and close the socket."""
@@ -263,18 +263,18 @@ class ActionSocket(asyncio.Protocol):
             self._stream.end_waits()
             while self._stream.has_results and not self._is_write_paused:
                 self._write_results()
-            self._close(WSCloseCode.GOING_AWAY, str(stopping_error()))
+            self._close(CloseCode.GOING_AWAY, str(stopping_error()))
 
     def _announce_displacement(self) -> None:
         reason = "this agent has too many connections that have sent no new action; open a new one to act"
-        self._close(WSCloseCode.TRY_AGAIN_LATER, reason)
+        self._close(CloseCode.TRY_AGAIN_LATER, reason)
 
     def _write_results(self) -> None:
         """Send the results that are ready with one write. If they exceed PIECE_BYTES, leave the rest for later."""
         messages, size = [], 0
         with closing(self._stream.take_results()) as results:
             for fields in results:
-                messages.append(message := build_frame(BINARY, encode_nested(fields)))
+                messages.append(message := build_frame(Opcode.BINARY, encode_nested(fields)))
                 size += len(message)
                 if size >= PIECE_BYTES:
                     self.schedule()
@@ -288,7 +288,7 @@ class ActionSocket(asyncio.Protocol):
         """Handle the frames that have arrived. Stop receiving if many of them have to wait."""
         if self._stream.refused.has_overflowed:
             reason = "too many refused actions were not sent again; wait for results before sending more"
-            self._close(WSCloseCode.TRY_AGAIN_LATER, reason)
+            self._close(CloseCode.TRY_AGAIN_LATER, reason)
             return
         is_drained = not self._is_write_paused and self._read_frames(is_next=is_next)
         if self._is_closing:
@@ -331,25 +331,25 @@ class ActionSocket(asyncio.Protocol):
         limit = MAX_UNPROVEN_BYTES if self._connection.share.is_unproven else MAX_UNANSWERED_BYTES
         return self._stream.unanswered_bytes < limit and self._connection.budget.has_spare_room()
 
-    def _handle_frame(self, opcode: int, payload: bytes) -> None:
+    def _handle_frame(self, opcode: Opcode, payload: bytes) -> None:
         self._active_at = time.monotonic()
         self._sockets.handled_frames += 1
-        if opcode == BINARY:
+        if opcode is Opcode.BINARY:
             try:
                 action = decode(ActionEnvelope, payload, limit=MAX_MESSAGE_BYTES)
             except AgentWorldError as error:
-                self._reject(WSCloseCode.INVALID_TEXT, f"a message is not one CBOR action: {error}")
+                self._reject(CloseCode.INVALID_DATA, f"a message is not one CBOR action: {error}")
             else:
                 self._stream.add(action, len(payload))
-        elif opcode == CLOSE:
+        elif opcode is Opcode.CLOSE:
             self._close(*answer_close(payload))
             self._transport.close()
         elif self._extra_frames >= MAX_EXTRA_FRAMES:
-            raise FrameError(WSCloseCode.TRY_AGAIN_LATER, "too many pings, pongs or fragments; send fewer")
+            raise FrameError(CloseCode.TRY_AGAIN_LATER, "too many pings, pongs or fragments; send fewer")
         else:
             self._extra_frames += 1
-            if opcode == PING:
-                self._transport.write(build_frame(PONG, payload))
+            if opcode is Opcode.PING:
+                self._transport.write(build_frame(Opcode.PONG, payload))
 
     def _reject(self, code: int, reason: str) -> None:
         """Close the socket because of invalid data. Do it late for a client that keeps reconnecting to send more."""
@@ -378,7 +378,7 @@ class ActionSocket(asyncio.Protocol):
             frame = self._reader.next_frame()
             if frame is None:
                 return
-            if frame[0] == CLOSE:
+            if frame[0] is Opcode.CLOSE:
                 self._transport.close()
                 return
         self._is_unreadable = True

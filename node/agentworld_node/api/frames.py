@@ -1,38 +1,25 @@
-"""The server's side of WebSocket framing (RFC 6455), for binary messages without extensions.
+"""The server's side of a WebSocket's frames, for binary messages without extensions.
 
-aiohttp's implementation needs a coroutine step and a system call for each message, and parses ahead into a queue that
-the memory budget cannot see. ``FrameReader`` holds only the received bytes, and parses frames only on request.
+``FrameReader`` holds only the received bytes, and lets ``websockets`` parse one frame on request. The protocol classes
+of that library and of aiohttp parse ahead into a queue that the memory budget cannot see. They also answer pings and
+invalid frames at once, which a socket that limits its client must not do.
 """
 
 from __future__ import annotations
 
-from aiohttp import WSCloseCode
+from collections.abc import Generator
 
-from agentworld_core.websocket import (
-    BINARY,
-    CLOSE,
-    CONTINUATION,
-    FINAL,
-    MASK_BYTES,
-    MASKED,
-    MAX_SHORT_LENGTH,
-    PING,
-    PONG,
-    TEXT,
-    apply_mask,
-    build_frame,
-    parse_header,
-)
+from websockets.exceptions import PayloadTooBig, ProtocolError
+from websockets.frames import Close, CloseCode, Frame, Opcode
+from websockets.streams import StreamReader
 
-_RESERVED, _OPCODE = 0x70, 0x0F
-_CLOSE_CODES = (range(1000, 1004), range(1007, 1015), range(3000, 5000))
-"""The codes that a close frame may carry. The others are unassigned, or reserved for local reports."""
+_MAX_REASON_BYTES = 123
 
 
 class FrameError(Exception):
     """The client has sent a frame after which the connection must be closed with ``code``."""
 
-    def __init__(self, code: WSCloseCode, reason: str):
+    def __init__(self, code: CloseCode, reason: str):
         super().__init__(reason)
         self.code = code
 
@@ -42,83 +29,75 @@ class FrameReader:
 
     def __init__(self, max_message_bytes: int):
         self._max_message_bytes = max_message_bytes
-        self._data = bytearray()
+        self._stream = StreamReader()
+        self._parser: Generator[None, None, Frame] | None = None  # of a frame that has arrived in part
         self._fragments: bytearray | None = None
 
     @property
     def buffered_bytes(self) -> int:
         """The received bytes that ``next_frame`` has not returned yet."""
-        return len(self._data) + len(self._fragments or b"")
+        return len(self._stream.buffer) + len(self._fragments or b"")
 
     def feed(self, data: bytes) -> None:
         """Append received bytes."""
-        self._data += data
+        self._stream.feed_data(data)
 
     def clear(self) -> None:
         """Discard all received bytes."""
-        self._data.clear()
-        self._fragments = None
+        self._stream.discard()
+        self._parser = self._fragments = None
 
-    def next_frame(self) -> tuple[int, bytes] | None:
+    def next_frame(self) -> tuple[Opcode, bytes] | None:
         """Return the opcode and the payload of the next frame, or None if it is incomplete. Raises FrameError.
 
-        The last fragment of a message is returned as BINARY with the whole message, and the others as CONTINUATION.
+        The last fragment of a message is returned as BINARY with the whole message, and the others as CONT.
         """
-        data = self._data
-        if (header := parse_header(data)) is None:
-            return None
-        first, (start, size) = data[0], header
-        is_whole_message = first == FINAL | BINARY and self._fragments is None
-        if not (is_whole_message and data[1] & MASKED and size <= self._max_message_bytes):
-            self._check_header(first, size)
-        end = start + MASK_BYTES + size
-        if len(data) < end:
-            return None
-        payload = apply_mask(data[start + MASK_BYTES : end], data[start : start + MASK_BYTES])
-        del data[:end]
-        if is_whole_message or first & _OPCODE >= CLOSE:
-            return first & _OPCODE, payload
-        return self._add_fragment(payload, is_last=bool(first & FINAL))
-
-    def _check_header(self, first: int, size: int) -> None:
-        opcode = first & _OPCODE
-        if first & _RESERVED or not self._data[1] & MASKED:
-            raise FrameError(WSCloseCode.PROTOCOL_ERROR, "frames must be masked, and must not use an extension")
-        if size >= 2**63:
-            raise FrameError(WSCloseCode.PROTOCOL_ERROR, "the highest bit of a frame's length must be 0")
-        if opcode in (CLOSE, PING, PONG):
-            if not first & FINAL or size > MAX_SHORT_LENGTH:
-                raise FrameError(WSCloseCode.PROTOCOL_ERROR, "a control frame is fragmented or too long")
-        elif opcode == TEXT:
-            raise FrameError(WSCloseCode.UNSUPPORTED_DATA, "text is not supported; send actions as binary messages")
-        elif opcode != (BINARY if self._fragments is None else CONTINUATION):
-            raise FrameError(WSCloseCode.PROTOCOL_ERROR, f"a frame has the unexpected opcode {opcode}")
-        elif size + len(self._fragments or b"") > self._max_message_bytes:
+        if self._parser is None:
+            room = self._max_message_bytes - len(self._fragments or b"")
+            self._parser = Frame.parse(self._stream.read_exact, mask=True, max_size=room)
+        try:
+            return next(self._parser)
+        except StopIteration as end:
+            self._parser, frame = None, end.value
+        except PayloadTooBig:
             reason = f"a message is too large; send at most {self._max_message_bytes} bytes"
-            raise FrameError(WSCloseCode.MESSAGE_TOO_BIG, reason)
+            raise FrameError(CloseCode.MESSAGE_TOO_BIG, reason) from None
+        except ProtocolError as error:
+            raise FrameError(CloseCode.PROTOCOL_ERROR, f"a frame violates RFC 6455: {error}") from None
+        if frame.fin and frame.opcode is Opcode.BINARY and self._fragments is None:
+            return frame.opcode, frame.data
+        return (frame.opcode, frame.data) if frame.opcode >= Opcode.CLOSE else self._add_fragment(frame)
 
-    def _add_fragment(self, payload: bytes, *, is_last: bool) -> tuple[int, bytes]:
+    def _add_fragment(self, frame: Frame) -> tuple[Opcode, bytes]:
+        if frame.opcode is Opcode.TEXT:
+            raise FrameError(CloseCode.UNSUPPORTED_DATA, "text is not supported; send actions as binary messages")
+        if frame.opcode is not (Opcode.BINARY if self._fragments is None else Opcode.CONT):
+            raise FrameError(CloseCode.PROTOCOL_ERROR, f"a frame has the unexpected opcode {frame.opcode}")
         fragments = self._fragments or bytearray()
-        fragments += payload
-        self._fragments = None if is_last else fragments
-        return (BINARY, bytes(fragments)) if is_last else (CONTINUATION, b"")
+        fragments += frame.data
+        self._fragments = None if frame.fin else fragments
+        return (Opcode.BINARY, bytes(fragments)) if frame.fin else (Opcode.CONT, b"")
+
+
+def build_frame(opcode: Opcode, payload: bytes) -> bytes:
+    """Return an unfragmented frame of the server."""
+    return Frame(opcode, payload).serialize(mask=False)
 
 
 def answer_close(payload: bytes) -> tuple[int, str]:
     """Return the code and the reason with which to answer the payload of a close frame."""
-    code = int.from_bytes(payload[:2])
-    if payload and not any(code in codes for codes in _CLOSE_CODES):
-        return WSCloseCode.PROTOCOL_ERROR, "a close frame has an invalid code"
     try:
-        payload[2:].decode()
+        Close.parse(payload)
+    except ProtocolError:
+        return CloseCode.PROTOCOL_ERROR, "a close frame has an invalid code"
     except UnicodeDecodeError:
-        return WSCloseCode.INVALID_TEXT, "the reason of a close frame is not UTF-8"
-    return WSCloseCode.OK, ""
+        return CloseCode.INVALID_DATA, "the reason of a close frame is not UTF-8"
+    return CloseCode.NORMAL_CLOSURE, ""
 
 
 def build_close_frame(code: int, reason: str) -> bytes:
     """Return a close frame. A reason that does not fit into it is shortened."""
-    text, room = reason.encode(errors="replace"), MAX_SHORT_LENGTH - 2
-    if len(text) > room:
-        text = text[: room - 3].decode(errors="ignore").rsplit(" ", 1)[0].encode() + b"..."
-    return build_frame(CLOSE, code.to_bytes(2) + text)
+    text = reason.encode(errors="replace")
+    if len(text) > _MAX_REASON_BYTES:
+        text = text[: _MAX_REASON_BYTES - 3].decode(errors="ignore").rsplit(" ", 1)[0].encode() + b"..."
+    return build_frame(Opcode.CLOSE, Close(code, text.decode()).serialize())

@@ -128,7 +128,7 @@ class TestFrames:
             (masked_frame(b"\x03", first=0x88), 1002),
             *[(masked_frame(code.to_bytes(2), first=0x88), 1002) for code in (0, 1005, 1015, 2999, 5000)],
             (masked_frame((1000).to_bytes(2) + b"\xff", first=0x88), 1007),
-            (b"\x82\xff" + (2**63).to_bytes(8), 1002),
+            (b"\x82\xff" + (2**63).to_bytes(8), 1009),
         ],
         ids=lambda value: value if isinstance(value, int) else value[:2].hex(),
     )
