@@ -27,6 +27,8 @@ def parse_ca_bundle(data: bytes, field: str = CA_BUNDLE_FIELD) -> str:
         text = decode_text(data, field=field)
     except InvalidField:
         raise InvalidField("is not in PEM format", field=field, remedy=_REMEDY) from None
+    # `cryptography` objects to the serial numbers of some public roots, and `ssl` does not return a self-signed server
+    # certificate that it has loaded. We therefore split the file, and let OpenSSL judge each certificate.
     bodies = re.findall(f"{_BEGIN}([^-]*){_END}", text)
     if not bodies:
         raise InvalidField("contains no certificate", field=field, remedy=_REMEDY)

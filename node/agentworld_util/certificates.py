@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from cryptography.utils import CryptographyDeprecationWarning
 
 from agentworld_core.access import MAX_PEM_CHARACTERS, ServerCertificate
@@ -32,7 +32,7 @@ The second limit avoids a permanent warning for short-lived certificates, which 
 """
 EXPIRING_SOON = "ExpiringSoon"
 
-_PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]*)-----END \1-----")
+_BEGIN_CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 _CHAIN_REMEDY = "provide the server's certificate in PEM format, followed by its intermediate certificates"
 _KEY_REMEDY = "provide the certificate's private key in PEM format, without a passphrase"
 _KEY_TYPES = "use an intact RSA key of at least 2048 bits, or an ECDSA key on the curve P-256"
@@ -87,10 +87,7 @@ def parse_certificate(chain: bytes, private_key: bytes) -> ServerCertificate:
 
     The dates are not checked. Raises InvalidField, whose field is ``tls.crt`` or ``tls.key``.
     """
-    certificate = ServerCertificate(
-        chain=_extract_pem(chain, "CERTIFICATE", field="tls.crt", remedy=_CHAIN_REMEDY),
-        private_key=_extract_pem(private_key, "PRIVATE KEY", field="tls.key", remedy=_KEY_REMEDY),
-    )
+    certificate = ServerCertificate(chain=_normalize_chain(chain), private_key=_normalize_key(private_key))
     describe_certificate(certificate.chain)
     server_context = create_server_context(certificate)
     _try_handshake(server_context, anchor=_find_path(x509.load_pem_x509_certificates(certificate.chain.encode()))[-1])
@@ -126,7 +123,11 @@ def _missing_issuer_error(certificate: x509.Certificate) -> InvalidField:
 
 
 def _find_path(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Return the server's certificate and its issuers, in order. Clients ignore the other certificates of a chain."""
+    """Return the server's certificate and its issuers, in order. Clients ignore the other certificates of a chain.
+
+    The verifier of ``cryptography`` refuses the expired chains that we must describe, and ``ssl`` reports its path only
+    from Python 3.13 on.
+    """
     path, unused = [certificates[0]], list(certificates[1:])
     while _needs_issuer(path[-1]) and (issuers := [other for other in unused if _has_issued(other, path[-1])]):
         path.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
@@ -180,25 +181,46 @@ def _try_handshake(server_context: ssl.SSLContext, *, anchor: x509.Certificate) 
         raise InvalidField(f"fails a test connection ({error.reason})", field="tls.key", remedy=_KEY_TYPES) from None
 
 
-def _extract_pem(data: bytes, label: str, *, field: str, remedy: str) -> str:
-    """Return the PEM blocks whose label ends with ``label``, without the text and indentation around them."""
+def _normalize_chain(data: bytes) -> str:
+    pem = _read_pem(data, field="tls.crt", remedy=_CHAIN_REMEDY)
+    if _BEGIN_CERTIFICATE not in pem:
+        raise InvalidField("contains no certificate in PEM format", field="tls.crt", remedy=_CHAIN_REMEDY)
+    try:
+        certificates = x509.load_pem_x509_certificates(pem)
+    except (ValueError, x509.InvalidVersion):
+        raise InvalidField("contains a damaged certificate", field="tls.crt", remedy=_CHAIN_REMEDY) from None
+    if len(certificates) < pem.count(_BEGIN_CERTIFICATE):  # the library ignores a truncated one at the end
+        raise InvalidField("contains an incomplete certificate", field="tls.crt", remedy=_CHAIN_REMEDY)
+    return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates).decode()
+
+
+def _normalize_key(data: bytes) -> str:
+    pem = _read_pem(data, field="tls.key", remedy=_KEY_REMEDY)
+    try:
+        # The validation takes seconds for a large key. Only OpenSSL uses the key, and the test connection checks it.
+        key = load_pem_private_key(pem, password=None, unsafe_skip_rsa_key_validation=True)
+    except TypeError:
+        raise InvalidField(
+            "is encrypted", field="tls.key", remedy="remove the passphrase with `openssl pkey`"
+        ) from None
+    except UnsupportedAlgorithm:
+        raise InvalidField("has an unsupported type", field="tls.key", remedy=_KEY_TYPES) from None
+    except ValueError:
+        raise InvalidField(
+            "contains no intact private key in PEM format", field="tls.key", remedy=_KEY_REMEDY
+        ) from None
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+
+
+def _read_pem(data: bytes, *, field: str, remedy: str) -> bytes:
+    """Return a text file as UTF-8, without the blank lines that PEM allows only after a header."""
     if len(data) > MAX_PEM_CHARACTERS // 2:
         raise InvalidField(f"exceeds {MAX_PEM_CHARACTERS // 2} bytes", field=field, remedy=remedy)
     try:
         text = decode_text(data, field=field)
     except InvalidField:
         raise InvalidField("is not in PEM format", field=field, remedy=remedy) from None
-    if label == "PRIVATE KEY" and re.search(r"BEGIN ENCRYPTED|4,ENCRYPTED", text):
-        raise InvalidField("is encrypted", field=field, remedy="remove the passphrase with `openssl pkey`")
-    blocks = [(name, "".join(body.split())) for name, body in _PEM_BLOCK.findall(text) if name.endswith(label)]
-    if not blocks:
-        raise InvalidField(f"contains no {label.lower()} in PEM format", field=field, remedy=remedy)
-    if len(blocks) != len(re.findall(f"-----BEGIN [A-Z0-9 ]*{label}-----", text)):
-        raise InvalidField(f"contains an incomplete {label.lower()}", field=field, remedy=remedy)
-    return "".join(
-        "\n".join([f"-----BEGIN {name}-----", *re.findall(".{1,64}", body), f"-----END {name}-----\n"])
-        for name, body in blocks
-    )
+    return re.sub(r"(?m)^([^:\n]*\n)\n+", r"\1", text).encode()
 
 
 @functools.lru_cache(maxsize=256)

@@ -33,32 +33,39 @@ def convert_key(key_format, encryption):
         lambda text: textwrap.indent(text, "    ").encode(),
         lambda text: f"Bag Attributes\n    friendlyName: aurora\n{text}".encode(),
         lambda _text: (KEY + CHAIN).encode(),
+        lambda text: f"# Zürich\n\n{text}\n# end\n".encode(),
+        lambda text: text.replace("\n", "\r\r\n").encode(),
     ],
-    ids=["CRLF", "BOM", "UTF-16", "no final newline", "indented", "exported from PKCS12", "one file with both"],
+    ids=["CRLF", "BOM", "UTF-16", "no final newline", "indented", "PKCS12", "both in one", "comments", "double-spaced"],
 )
 def test_files_are_accepted_as_people_save_them(save):
     assert parse_certificate(save(CHAIN), save(KEY)) == ISSUED
 
 
-def test_a_chain_and_a_traditional_key_are_kept():
+def test_a_chain_and_a_traditional_key_are_accepted():
     key = convert_key(serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption())
-    certificate = parse_certificate((CHAIN + AUTHORITY.pem).encode(), key.encode())
-    assert (certificate.chain, certificate.private_key) == (CHAIN + AUTHORITY.pem, key)
+    parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"  # `openssl ecparam`
+    certificate = parse_certificate((CHAIN.strip() + AUTHORITY.pem).encode(), (parameters + key).encode())
+    assert (certificate.chain, certificate.private_key) == (CHAIN + AUTHORITY.pem, KEY)
     assert describe_certificate(certificate.chain).names == ("127.0.0.1", "localhost")
 
 
 ENCRYPTED = convert_key(serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"passphrase"))
+OLD_ENCRYPTED = convert_key(
+    serialization.PrivateFormat.TraditionalOpenSSL, serialization.BestAvailableEncryption(b"pw")
+)
 UNUSABLE = {
     "empty": ("", KEY, "tls.crt", "no certificate"),
     "swapped": (KEY, CHAIN, "tls.crt", "no certificate"),
     "truncated chain": (CHAIN + AUTHORITY.pem[:200], KEY, "tls.crt", "incomplete"),
     "damaged": (CHAIN[:100] + CHAIN[165:], KEY, "tls.crt", "damaged"),
     "too large": (CHAIN * 200, KEY, "tls.crt", "exceeds"),
-    "no key": (CHAIN, "", "tls.key", "no private key"),
+    "no key": (CHAIN, "", "tls.key", "no intact private key"),
     "other key": (CHAIN, OTHER.private_key, "tls.key", "does not belong"),
     "CA first": (AUTHORITY.pem + CHAIN, KEY, "tls.key", "does not belong"),
-    "damaged key": (CHAIN, KEY[:40] + KEY[48:], "tls.key", "rejected"),
+    "damaged key": (CHAIN, KEY[:40] + KEY[48:], "tls.key", "no intact private key"),
     "encrypted key": (CHAIN, ENCRYPTED, "tls.key", "encrypted"),
+    "encrypted traditional key": (CHAIN + OLD_ENCRYPTED, CHAIN + OLD_ENCRYPTED, "tls.key", "encrypted"),
 }
 
 
