@@ -17,6 +17,8 @@ from agentworld_node.api.connections import PIECE_BYTES
 
 MAX_GZIP_MEMBERS = 256
 """A gzip body may consist of several compressed streams. Empty ones cost time, and do not count toward the size."""
+_WINDOW_BITS = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
+"""zlib's names for the two formats. In HTTP, ``deflate`` means the zlib format, with its header."""
 
 
 class UnsupportedMediaType(Unsupported):
@@ -71,14 +73,14 @@ class _Decompressor:
 
     def __init__(self, compression: str):
         self._compression = compression
-        self._stream = zlib.decompressobj()
+        self._stream = zlib.decompressobj(_WINDOW_BITS[compression])
         self._members = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Yield the content of the next part of the body, in pieces of at most PIECE_BYTES."""
         while data:
             if not self._members or self._stream.eof:
-                self._start_member(data)
+                self._start_member()
             try:
                 while piece := self._stream.decompress(data, PIECE_BYTES):
                     yield piece
@@ -94,19 +96,13 @@ class _Decompressor:
         if self._members and not self._stream.eof:
             raise self._damaged()
 
-    def _start_member(self, data: bytes) -> None:
+    def _start_member(self) -> None:
         self._members += 1
         if self._members > MAX_GZIP_MEMBERS:
             raise InvalidField(f"has more than {MAX_GZIP_MEMBERS} members", field="body", remedy="compress it at once")
-        if self._compression == "gzip":
-            window_bits = 16 + zlib.MAX_WBITS
-        elif data[0] & 0x0F == zlib.DEFLATED:
-            window_bits = zlib.MAX_WBITS
-        else:  # some clients send deflate without the zlib header that HTTP requires
-            window_bits = -zlib.MAX_WBITS
-        self._stream = zlib.decompressobj(window_bits)
+        self._stream = zlib.decompressobj(_WINDOW_BITS[self._compression])
 
     def _damaged(self) -> InvalidField:
-        return InvalidField(
-            "is incomplete or does not match the request headers", field="body", value=self._compression
-        )
+        message = "is incomplete or does not match the request headers"
+        remedy = "send the whole body, in the gzip format for gzip, or in the zlib format for deflate"
+        return InvalidField(message, field="body", value=self._compression, remedy=remedy)

@@ -84,7 +84,10 @@ def query_flag(request: web.Request, name: str) -> bool:
 
 
 def accepts_gzip(request: web.Request) -> bool:
-    """Return whether the request's Accept-Encoding header allows gzip."""
+    """Return whether the request's Accept-Encoding header allows gzip.
+
+    aiohttp's ``enable_compression`` ignores ``q=0``, and writes the whole body at once, outside the memory budget.
+    """
     parts = [part.replace(" ", "").split(";") for part in request.headers.get("Accept-Encoding", "").lower().split(",")]
     return any(name == "gzip" and options not in (["q=0"], ["q=0.0"]) for name, *options in parts)
 

@@ -244,7 +244,7 @@ SPACED_JSON = b'{"actions": []' + b" " * 100_000 + b"}"
         pytest.param("GZIP", gzip.compress(SPACED_JSON), 200, id="gzip"),
         pytest.param("gzip", gzip.compress(SPACED_JSON[:9]) + gzip.compress(SPACED_JSON[9:]), 200, id="two members"),
         pytest.param("deflate", zlib.compress(SPACED_JSON), 200, id="deflate"),
-        pytest.param("deflate", zlib.compress(SPACED_JSON, wbits=-15), 200, id="deflate without a header"),
+        pytest.param("deflate", zlib.compress(SPACED_JSON, wbits=-15), 400, id="deflate without a header"),
         pytest.param("identity", SPACED_JSON, 200, id="identity"),
         pytest.param("gzip", gzip.compress(SPACED_JSON)[:-4], 400, id="truncated"),
         pytest.param("gzip", gzip.compress(SPACED_JSON) + gzip.compress(b"") * 2000, 400, id="endless members"),
