@@ -1,4 +1,8 @@
-"""The choice of the proxy for a node's outgoing HTTP requests."""
+"""The choice of the proxy for a node's outgoing HTTP requests.
+
+aiohttp's ``trust_env`` exempts only the hosts in NO_PROXY. It would hand the alerts for an internal receiver, with
+their credentials, to the proxy. Only DNS can tell whether a name such as ``alertmanager.monitoring`` is internal.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,8 @@ async def proxy_for(url: str) -> str | None:
 async def _is_internal_host(host: str) -> bool:
     """Return whether a host is this machine, is on a private network, or is a Service of the Kubernetes cluster."""
     if "." not in host and ":" not in host:
+        return True
+    if host.lower().rstrip(".").endswith((".svc", ".svc.cluster.local")):  # some clusters give them public addresses
         return True
     for name in (host, f"{host}.svc"):
         try:

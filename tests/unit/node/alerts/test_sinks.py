@@ -292,6 +292,8 @@ async def names(monkeypatch: pytest.MonkeyPatch) -> None:
         ("not-by-proxy.example", False),
         ("alertmanager", False),
         ("alertmanager.monitoring", False),
+        ("alertmanager.monitoring.svc", False),
+        ("alertmanager.monitoring.svc.cluster.local.", False),
         ("pager.corp.example", False),
     ],
 )
