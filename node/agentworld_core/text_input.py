@@ -1,8 +1,8 @@
 """Decoding of user-supplied text and JSON, with errors that give the line, the column and a remedy.
 
-All user-supplied files and arguments are read through this module, so that every command accepts the same input: UTF-8
-or UTF-16, with or without a byte order mark, and with any line endings. We never guess. Other encodings, duplicate
-keys, and numbers that cannot be represented exactly are rejected.
+Text is UTF-8 or UTF-16, with or without a byte order mark, and with any line endings. Other encodings, duplicate keys,
+and numbers that cannot be represented exactly are rejected. An error for bad text or syntax quotes none of it, because
+the file may hold a token or a key.
 """
 
 from __future__ import annotations
@@ -18,66 +18,24 @@ from agentworld_core.errors import InvalidField
 
 FloatParser = Callable[[str], Any]
 _MAX_EXCERPT_LENGTH = 40
-_SPACE = re.compile(r"[ \t\n]*")
+_SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\],:]|[^\s{}\[\],:"]+')
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
-_OTHER_FORMATS = (
-    (re.compile(r"\{\\rtf"), "is rich text (RTF), not plain text", "save it as plain text"),
-    (re.compile(r"\s*<(!doctype )?html", re.IGNORECASE), "is a web page", "download the raw file instead"),
-)
-_MISTAKES = tuple(
-    (re.compile(pattern), problem, remedy)
-    for pattern, problem, remedy in (
-        (r"\s*\Z", "the document ends too early", "add the missing closing bracket, brace or quote"),
-        (r"(?<=[0-9],)[0-9]", "a number cannot contain a comma", "use a decimal point or a whole number"),
-        ("```", "found a Markdown code fence", "remove the lines with ```"),
-        (r"//|/\*|#", "comments are not allowed", "remove the comment"),
-        (r",\s*[}\]]", "trailing commas are not allowed", "remove the comma"),
-        ("['`\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]", "strings must be in straight double quotes", 'use "'),
-        (r"(?i:true|false)\b", "booleans must be in lower case", "write true or false"),
-        (r"(None|undefined|nil|NULL|Null)\b", "this word is not a JSON value", "write null"),
-        (r"[A-Za-z_$]", "found unquoted text", "put keys and text in double quotes"),
-        (r"[^\S ]|[^ -~\w]", "unexpected character", "remove it, or use a plain space"),
-    )
-)
-"""Common JSON mistakes: a pattern for the text at the error position, the problem and its remedy.
-
-The first match wins.
-"""
-_STRING_ERRORS = {
-    "Invalid control character at": (
-        "a string cannot contain a line break or tab",
-        r"write \n or \t, or close the quotes",
-    ),
-    "Unterminated string starting at": ("the string that starts here is never closed", "add the closing quote"),
-    "Invalid \\escape": ("invalid escape sequence", r"write \\ for a backslash"),
-}
-"""Maps the ``json`` module's messages for errors inside strings to our description and remedy."""
 
 
 def decode_text(data: bytes, *, field: str) -> str:
-    """Decode the content of a text file, and normalize its line endings to line feeds.
+    """Decode the content of a text file as ``json.loads`` does, and normalize its line endings to line feeds.
 
-    Raises InvalidField if the data is binary, RTF or HTML, or with the position of the first undecodable byte.
+    Raises InvalidField with the line of the first undecodable byte.
     """
-    # This recognizes byte order marks, and also UTF-16 and UTF-32 without one, by their zero bytes.
-    encoding = json.detect_encoding(data)
     try:
-        text = data.decode(encoding)
+        text = data.decode(json.detect_encoding(data))
     except UnicodeDecodeError as error:
-        if b"\0" in data or not encoding.startswith("utf-8"):
-            problem = "is binary data or truncated text"
-            raise InvalidField(problem, field=field, remedy="use a UTF-8 text file") from None
-        before = data[: error.start].decode("utf-8-sig", errors="replace")
-        position = format_position(before, len(before))
-        problem = f"is not valid UTF-8: {position}: the file may use another encoding, such as Windows-1252"
-        excerpt = before.rpartition("\n")[2][-_MAX_EXCERPT_LENGTH:] + "\N{REPLACEMENT CHARACTER}"
-        raise InvalidField(problem, field=field, value=excerpt, remedy="save the file as UTF-8") from None
-    for pattern, problem, remedy in _OTHER_FORMATS:
-        if pattern.match(text):
-            raise InvalidField(problem, field=field, remedy=remedy)
-    # Concatenated files can have a byte order mark at the start of any line.
-    return re.sub(r"^\ufeff", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        problem = f"is not text in UTF-8 or UTF-16: line {line} has an invalid byte"
+        raise InvalidField(problem, field=field, remedy="save the file as plain text in UTF-8") from None
+    # Files that were joined with `cat` have a byte order mark at the start of each part.
+    return re.sub(r"(?m)^\ufeff", "", re.sub(r"\r\n?", "\n", text))
 
 
 def format_position(text: str, offset: int) -> str:
@@ -96,9 +54,8 @@ def parse_json(text: str | bytes, *, field: str, parse_float: FloatParser | None
     start = _skip_space(text, 0)
     value, end = _read_value(text, start, field, parse_float)
     if (rest := _skip_space(text, end)) < len(text):
-        raise _error_at(
-            text, rest, ("unexpected data after the end of the document", "provide exactly one document"), field
-        )
+        problem = f"is not JSON: {format_position(text, rest)}: unexpected data after the end of the document"
+        raise InvalidField(problem, field=field, remedy="provide exactly one document")
     return value
 
 
@@ -138,7 +95,9 @@ def _read_value(text: str, start: int, field: str, parse_float: FloatParser | No
     try:
         value, end = _create_decoder(parse_float).raw_decode(text, start)
     except json.JSONDecodeError as error:
-        raise _syntax_error(text, error, field) from None
+        problem = f"is not JSON: line {error.lineno}, column {error.colno}: {error.msg.removesuffix(' at')}"
+        remedy = "write JSON with straight double quotes, and without comments or trailing commas"
+        raise InvalidField(problem, field=field, remedy=remedy) from None
     except RecursionError:
         raise InvalidField("is nested too deeply", field=field) from None
     except ValueError:
@@ -190,31 +149,24 @@ def _find_unsupported(
     The ``json`` module gives its hooks no positions, so we scan the tokens again.
     """
     keys: list[set[str]] = []
-    previous_word, previous_offset = "", start
+    previous = None
     for token in _TOKEN.finditer(text, start, end):
-        word, offset = token.group(), token.start()
+        word = token[0]
         if word in "{[":
             keys.append(set())
         elif word in "}]":
             keys.pop()
-        elif word == ":":
-            if (key := json.loads(previous_word)) in keys[-1]:
-                problem = "this key appears twice in the same object"
-                return _error_at(text, previous_offset, (problem, "remove the duplicate"), field, previous_word)
+        elif word == ":" and previous:
+            if (key := json.loads(previous[0])) in keys[-1]:
+                return _error_at(previous, ("this key appears twice in the same object", "remove the duplicate"), field)
             keys[-1].add(key)
         elif word[0] == '"':
             if _SURROGATE_ESCAPE.search(word) and not is_unicode(json.loads(word)):
-                problem = "this string contains an unpaired Unicode surrogate"
-                return _error_at(
-                    text,
-                    offset,
-                    (problem, "write both halves of the surrogate pair, or the character itself"),
-                    field,
-                    word,
-                )
+                remedy = "write both halves of the surrogate pair, or the character itself"
+                return _error_at(token, ("this string contains an unpaired Unicode surrogate", remedy), field)
         elif word not in (",", "true", "false", "null") and (diagnosis := _number_problem(word, parse_float)):
-            return _error_at(text, offset, diagnosis, field, word)
-        previous_word, previous_offset = word, offset
+            return _error_at(token, diagnosis, field)
+        previous = token
     return None
 
 
@@ -236,38 +188,8 @@ def _number_problem(word: str, parse_float: FloatParser | None) -> tuple[str, st
     return None
 
 
-def _syntax_error(text: str, error: json.JSONDecodeError, field: str) -> InvalidField:
-    """Convert a JSON syntax error to an InvalidField, with a specific explanation if it is a common mistake."""
-    offset = error.pos
-    if error.msg in _STRING_ERRORS:
-        return _error_at(text, offset, _STRING_ERRORS[error.msg], field)
-    if not text.strip():
-        return InvalidField("is not JSON: it is empty", field=field, remedy="provide a JSON document")
-    before = text[:offset].rstrip()
-    if text[offset : offset + 1] in ("}", "]") and before.endswith(","):
-        offset = len(before) - 1
-    for pattern, problem, remedy in _MISTAKES:
-        if pattern.match(text, offset):
-            return _error_at(text, offset, (problem, remedy), field)
-    return _error_at(text, offset, (error.msg, "correct the syntax"), field)
-
-
-def _error_at(
-    text: str, offset: int, diagnosis: tuple[str, str], field: str, excerpt: str | None = None
-) -> InvalidField:
-    """Build the error for a problem at an offset. ``diagnosis`` is the pair of its description and its remedy.
-
-    ``excerpt`` is the offending token. Without it, the problem is reported as a syntax error, with the rest of the
-    line.
-    """
-    prefix = ""
-    if excerpt is None:
-        prefix = "is not JSON: "
-        excerpt = text[offset:].partition("\n")[0].rstrip(" ")
-    excerpt = excerpt[:_MAX_EXCERPT_LENGTH]
-    return InvalidField(
-        f"{prefix}{format_position(text, offset)}: {diagnosis[0]}",
-        field=field,
-        value=excerpt or None,
-        remedy=diagnosis[1],
-    )
+def _error_at(token: re.Match[str], diagnosis: tuple[str, str], field: str) -> InvalidField:
+    """Build the error for an unsupported token. ``diagnosis`` is the pair of the problem and its remedy."""
+    problem, remedy = diagnosis
+    message = f"{format_position(token.string, token.start())}: {problem}"
+    return InvalidField(message, field=field, value=token[0][:_MAX_EXCERPT_LENGTH], remedy=remedy)

@@ -71,7 +71,7 @@ def read_settings(path: Path) -> NodeSettings:
 def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
     """Read a JSON file and convert it with ``parse``. Raises InvalidField, naming ``field``, if either step fails."""
     try:
-        return parse(json.loads(path.read_text()))
+        return parse(json.loads(path.read_bytes()))
     except OSError as error:
         message = f"cannot be read: {reason_of(error)}"
         raise InvalidField(message, field=field, value=path, remedy=remedy_of(error)) from error

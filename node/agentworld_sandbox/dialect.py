@@ -92,6 +92,7 @@ def parse(name: str, source: bytes) -> tuple[bytes, ast.Module]:
     Raises InvalidField, naming the line, if the source is not valid UTF-8 or not valid Python.
     """
     try:
+        # importlib.util.decode_source would obey a stale `# coding: latin-1` line, and so change the module's hash.
         text = source.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = source[: error.start].count(b"\n") + 1

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField
+from agentworld_core.text_input import decode_text
 from agentworld_util.os_errors import reason_of
 
 _MAX_FILE_BYTES = 4096
-_SECRET = re.compile(rb"[!-~]{32,1024}")
 
 
 def read_secret(path: Path, *, field: str) -> str:
@@ -29,11 +28,14 @@ def read_secret(path: Path, *, field: str) -> str:
 
 def parse_secret(data: bytes) -> str | None:
     """Return a secret without a byte order mark and surrounding whitespace, or None if it is malformed."""
-    secret = data.removeprefix(codecs.BOM_UTF8).strip()
-    return secret.decode() if _SECRET.fullmatch(secret) else None
+    secret = parse_token(data)
+    return secret if secret is not None and len(secret) >= 32 else None
 
 
 def parse_token(data: bytes, *, max_characters: int = 1024) -> str | None:
     """Return a gateway token like ``parse_secret``. A token that another system has issued may be shorter."""
-    token = data.removeprefix(codecs.BOM_UTF8).strip()
-    return token.decode() if len(token) <= max_characters and re.fullmatch(rb"[!-~]{16,}", token) else None
+    try:
+        token = decode_text(data, field="token").strip()
+    except InvalidField:
+        return None
+    return token if len(token) <= max_characters and re.fullmatch(r"[!-~]{16,}", token) else None

@@ -7,6 +7,7 @@ chain.
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -118,7 +119,9 @@ async def verify(
     hashes: list[str] = []
     chain = AuditChain(genesis_hash or "")
     if file is not None:
-        for line in read_file(file, field="FILE").splitlines():
+        data = read_file(file, field="FILE")
+        # A damaged byte is replaced, so that the verification fails at its entry.
+        for line in data.decode(json.detect_encoding(data), errors="replace").encode().splitlines():
             with _as_verification_failure(chain):
                 hashes.append(chain.verify_next(line)["hash"])
     else:

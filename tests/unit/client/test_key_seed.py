@@ -17,13 +17,14 @@ def test_derived_keys_never_change_and_differ_by_agent():
     assert derive_key(SEED, "ada").key_id == from_openssl.key_id != derive_key(SEED, "bob").key_id
 
 
-@pytest.mark.parametrize("text", [SEED, f"{SEED}\n", f"\ufeff{SEED}\r\n"])
-def test_line_ending_and_byte_order_mark_are_not_part_of_the_seed(tmp_path, text):
-    (tmp_path / "seed").write_bytes(text.encode())
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line_end", ["", "\n", "\r\n"])
+def test_line_ending_and_encoding_are_not_part_of_the_seed(tmp_path, line_end, encoding):
+    (tmp_path / "seed").write_bytes(f"{SEED}{line_end}".encode(encoding))
     assert read_secret(tmp_path / "seed", field=SEED_VARIABLE) == SEED
 
 
-@pytest.mark.parametrize("data", [None, b"", b"aaaaaaaa", SEED.encode("utf-16"), b"a" * 5000], ids=range(5))
+@pytest.mark.parametrize("data", [None, b"", b"aaaaaaaa", SEED.encode() + b"\xff", b"a" * 5000], ids=range(5))
 def test_unusable_seed_file_is_named_without_its_content(tmp_path, data):
     if data is not None:
         (tmp_path / "seed").write_bytes(data)

@@ -39,41 +39,44 @@ def test_utf_16_without_bom_and_concatenated_files_with_boms_are_read() -> None:
     assert decode_text("\ufeffa\r\n\ufeffb".encode(), field="file") == "a\nb"
 
 
-def test_legacy_encodings_and_other_file_formats_are_rejected_with_a_hint(text_snapshot: SnapshotAssertion) -> None:
-    with pytest.raises(InvalidField) as caught:
-        decode_text('{\n"text": "Grüße"}'.encode("cp1252"), field="file")
-    assert "line 2, column 12" in caught.value.message
-    assert caught.value.value == '"text": "Gr\N{REPLACEMENT CHARACTER}'
-    assert str(caught.value) == text_snapshot
-    for data in (b"\0asm\1\0\0\0\xff", b"{\\rtf1\\ansi {}}", b"\n<!DOCTYPE html>\n<html>"):
-        with pytest.raises(InvalidField) as caught:
-            decode_text(data, field="file")
-        assert str(caught.value) == text_snapshot
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param("a\nGrüße".encode("cp1252"), id="Windows-1252"),
+        pytest.param("ä\nab".encode("utf-8-sig") + b"\xff", id="after a byte order mark"),
+        pytest.param("\u010a\nab".encode("utf-16")[:-1], id="truncated UTF-16"),
+        pytest.param("\ufeffa\n".encode("utf-16-be") + b"\xdc\x81\xdc\x81", id="unpaired surrogate"),
+    ],
+)
+def test_undecodable_text_is_rejected_with_its_line_but_not_quoted(data: bytes) -> None:
+    with pytest.raises(InvalidField, match="line 2 has an invalid byte; save the file as") as caught:
+        decode_text(data, field="file")
+    assert caught.value.value is None
+
+
+def test_json_text_may_end_with_a_windows_line_ending() -> None:
+    assert parse_json("\r\n[1]\r\n", field="body") == [1]
+
+
+@pytest.mark.parametrize("text", ['{"a": 1,\n // secret\n}', "{\n 'secret': 1}", "\n secret", '[\n "secret', "\n "])
+def test_syntax_error_has_a_position_and_a_remedy_but_quotes_no_text(text: str) -> None:
+    with pytest.raises(InvalidField, match=r"is not JSON: line 2, column 2: .+; write JSON with") as caught:
+        parse_json(text, field="file")
+    assert "secret" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
     ("text", "place"),
     [
         pytest.param('{"a": 1,\n "b": {"a": 1, "\\u0061": 2}}', "line 2, column 16", id="duplicate-key"),
-        pytest.param('{"a": 1, // one\n}', "line 1, column 10", id="comment"),
-        pytest.param('{"a": 1,\n}', "line 1, column 8", id="trailing-comma"),
-        pytest.param("{'a': 1}", "line 1, column 2", id="single-quotes"),
-        pytest.param('{"a": None}', "line 1, column 7", id="python-none"),
-        pytest.param("{a: 1}", "line 1, column 2", id="unquoted-key"),
-        pytest.param('{"a": 1,5}', "line 1, column 9", id="decimal-comma"),
-        pytest.param('{"a": 1,5, "b": 2}', "line 1, column 9", id="decimal-comma-before-key"),
         pytest.param('{"a": 1', "line 1, column 8", id="unclosed"),
-        pytest.param('{"a": "b\n"}', "line 1, column 9", id="line-break"),
         pytest.param('{"a":\n1.5}', "line 2, column 1", id="fraction"),
         pytest.param("[1.0]", "line 1, column 2", id="whole-float"),
-        pytest.param("```json\n{}\n```", "line 1, column 1", id="markdown"),
         pytest.param("[0, NaN]", "line 1, column 5", id="nan"),
         pytest.param(f"[{2**64}]", "line 1, column 2", id="65-bits"),
         pytest.param("9" * 5000, "line 1, column 1", id="5000-digits"),
         pytest.param('["x", "\\ud83c"]', "line 1, column 7", id="surrogate"),
         pytest.param("{} {}", "line 1, column 4", id="two-documents"),
-        pytest.param("{\xa0}", "line 1, column 2", id="no-break-space"),
-        pytest.param(" \n", "", id="empty"),
         pytest.param("[" * 100_000, "", id="too-deep"),
     ],
 )
@@ -93,9 +96,3 @@ def test_stream_yields_single_line_and_multi_line_documents_with_line_numbers() 
         (3, {"a": 2}),
         (5, [3]),
     ]
-
-
-@pytest.mark.parametrize("data", [b"\xff\xfe\x81", b"\xfe\xff\xdc\x81\xdc\x81", b"\xef\xbb\xbf\xc3\xa4ab\xff"])
-def test_undecodable_text_after_a_byte_order_mark_is_an_invalid_field(data: bytes) -> None:
-    with pytest.raises(InvalidField, match="UTF-8"):
-        decode_text(data, field="file")

@@ -57,7 +57,9 @@ async def test_exported_log_verifies_and_tampering_is_detected(
     exported = await answer(world, "audit", "export", file)
     assert exported["entries"] == exported["last_sequence"] == 3
     folder = Path(world.nodes["v0"].node.config.data_folder)
-    for place in ([], [file], [folder / AUDIT]):
+    from_powershell = tmp_path / "redirected.jsonl"
+    from_powershell.write_text(file.read_text(), encoding="utf-16", newline="\r\n")
+    for place in ([], [file], [from_powershell], [folder / AUDIT]):
         found = await answer(world, "audit", "verify", *place, "--known", exported["hash"])
         assert found == {"entries": 3, "last_sequence": 3, "hash": exported["hash"]}
     assert (await run(world, "audit", "export", file)).exit_code == FAILED, "nothing is overwritten"
