@@ -25,15 +25,9 @@ _IS_JSON = re.compile(r'\s*(//|/\*|\{\s*(["}]|//|/\*|\Z)|\[\s*[\[{])')
 _YAML_ONLY_SYNTAX = re.compile(r'("(?:[^"\\\n]|\\.)*")|#[^\n]*|,(?=(?:\s|#[^\n]*)*[}\]])')
 """Matches ``#`` comments and trailing commas, which YAML allows in JSON. Group 1 matches strings, to skip them."""
 _SEPARATOR = re.compile(r"^---", re.MULTILINE)
-_ALIAS_OR_TAG_NAME = re.compile(r"(undefined alias|undefined tag handle|for the tag) .*")
-# Pairs of a pattern in PyYAML's error message and the remedy to suggest.
-_REMEDIES = (
-    ("undefined alias|tag", "quote any string that starts with * or !"),
-    ("'`'", "remove the backticks, such as a Markdown code fence"),
-    (r"'\\t'", "indent with spaces, not tabs"),
-    ("mapping values are not allowed", "quote any string that contains a colon, or correct the indentation"),
-    ("expected ':'|block end", "correct the indentation, or complete the previous line"),
-)
+# YAML reads an unquoted secret that starts with *, & or ! as a name, which PyYAML's errors would repeat.
+_QUOTED_NAME = re.compile(r"(undefined alias|duplicate anchor|undefined tag handle|for the tag) .*")
+_SYNTAX_REMEDY = "check the indentation, the quotes and the brackets there, and replace tabs and no-break spaces"
 
 
 def read_documents(data: bytes, *, field: str) -> list[Any]:
@@ -51,7 +45,9 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
 
 
 def _parse_documents(data: bytes, *, field: str) -> list[Any]:
+    # Given bytes, PyYAML would refuse UTF-16 without a byte order mark, and take the mark of a second file for a key.
     text = decode_text(data, field=field)
+    # PyYAML cannot read all JSON. It refuses a stream of objects, and splits the escape sequence of an emoji.
     if _IS_JSON.match(text) and not _SEPARATOR.search(text):
         json_text = _YAML_ONLY_SYNTAX.sub(lambda match: match[1] or " " * len(match[0]), text)
         return [document for _, document in parse_json_stream(json_text, field=field, parse_float=_parse_float)]
@@ -63,15 +59,13 @@ def _parse_documents(data: bytes, *, field: str) -> list[Any]:
         message = f"is not valid YAML: {position}: the character U+{error.character:04X} is not allowed"
         raise InvalidField(message, field=field, remedy="remove the character") from None
     except yaml.MarkedYAMLError as error:
-        # YAML reads an unquoted token that starts with * or ! as the name of an alias or a tag.
-        problem = _ALIAS_OR_TAG_NAME.sub(r"\1", str(error.problem))
-        mark = error.problem_mark or error.context_mark
-        location = f"{format_position(text, mark.index)}: " if mark else ""
-        lines = text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []
-        remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct the syntax")
-        if any("\N{NO-BREAK SPACE}" in line for line in lines):
-            remedy = "replace the no-break space (U+00A0) in this line or the previous line with a regular space"
-        raise InvalidField(f"is not valid YAML: {location}{problem}", field=field, remedy=remedy) from None
+        # The text of PyYAML's error quotes the line, which may hold a secret.
+        steps = [
+            f"{format_position(text, mark.index)}: " + _QUOTED_NAME.sub(r"\1", description)
+            for description, mark in ((error.context, error.context_mark), (error.problem, error.problem_mark))
+            if description and mark
+        ]
+        raise InvalidField(f"is not valid YAML: {'; '.join(steps)}", field=field, remedy=_SYNTAX_REMEDY) from None
     except RecursionError:
         raise InvalidField("is nested too deeply", field=field) from None
     except (ValueError, OverflowError):

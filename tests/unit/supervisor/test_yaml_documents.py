@@ -39,6 +39,12 @@ def test_keys_become_strings_and_merge_keys_are_supported() -> None:
     assert read_documents(text, field="file") == [{"a": {"1": "x", "b": 1}, "c": {"1": "x", "b": 2}}]
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+def test_windows_files_are_read_also_after_they_were_joined(encoding: str) -> None:
+    parts = [text.encode(encoding) for text in ("a: |\r\n  ü\r\n", "---\r\nb: 2\r\n")]
+    assert read_documents(b"".join(parts), field="file") == [{"a": "ü\n"}, {"b": 2}]
+
+
 def test_json_and_json_like_yaml_are_parsed() -> None:
     text = b'{\n\t"a": "\\ud83c\\udf0d",\n\t"b": 4.0\n}\n{"a": 0.5}'
     assert read_documents(text, field="file") == [{"a": "\N{EARTH GLOBE EUROPE-AFRICA}", "b": 4}, {"a": 0.5}]
@@ -53,6 +59,7 @@ def test_json_and_json_like_yaml_are_parsed() -> None:
     [
         pytest.param("a: 1\nb: {c: 1, 'c': 2}", "line 2, column 11", id="duplicate key"),
         pytest.param("a:\n\tb: 1", "line 2, column 1", id="tab"),
+        pytest.param('a: "b\nc: d', "line 1, column 4", id="unclosed quote"),
         pytest.param("a: b: c", "line 1, column 5", id="unquoted colon"),
         pytest.param("a:\xa0b\nc: d", "line 2, column 2", id="no-break space"),
         pytest.param("```yaml\na: 1\n```", "line 1, column 1", id="code fence"),
@@ -85,6 +92,7 @@ def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, text_s
         "kind: Secret\nstringData: {token: *9876543210987654321098}",
         "kind: Secret\nstringData:\n  token: !9876543210987654321098",
         "kind: Secret\nstringData:\n  token: !9876543210987654321098!x",
+        "kind: Secret\nstringData: {token: &9876543210987654321098 , previous: &9876543210987654321098 }",
         "kind: Secret\nstringData: {token: 9876543210987654321098}",
         '{"kind": "Secret", "stringData": {"token": x9876543210987654321098}}',
         '{"kind": "Secret", "stringData": {"token": "9876543210987654321098" "other": ""}}',
