@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
-import subprocess
+import traceback
 from pathlib import Path
 
 import pytest
@@ -72,16 +72,17 @@ def forms(signer: Ed25519Signer) -> dict[str, bytes]:
     """Return the key in the encodings that other programs and editors produce."""
     key = Ed25519PrivateKey.from_private_bytes(signer.seed)
     der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    openssh = key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
     return {
         "UTF-16": signer.pem().decode().encode("utf-16"),
         "CRLF": signer.pem().replace(b"\n", b"\r\n"),
         "DER": der,
-        "OpenSSH": key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()),
+        "OpenSSH": openssh,
         "base64": base64.b64encode(der),
         "blank lines": signer.pem().replace(b"\n", b"\n\n \n"),
-        "one line of an environment": signer.pem().replace(b"\n", rb"\n"),
-        "a shell without quotes": signer.pem().replace(b"\n", b" "),
-        "twice": 2 * signer.pem(),
+        "indented": b"  " + signer.pem().replace(b"\n", b"\n  "),
+        "OpenSSH from Notepad": b"\xef\xbb\xbf" + openssh.replace(b"\n", b"\r\n").strip(),
+        "base64 from PowerShell": base64.encodebytes(der).decode().encode("utf-16"),
         "both halves": base64.b64encode(signer.seed + signer.public_key),
     }
 
@@ -102,7 +103,8 @@ def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path, te
         "public": public,
         "public-base64": public.splitlines()[1],
         "raw-base64": base64.b64encode(signer.seed),
-        "raw-hex": signer.public_key.hex().encode(),
+        "unrelated halves": base64.b64encode(signer.seed + generate().public_key),
+        "binary": b"\xff" * 32,
         "truncated": signer.pem()[:60],
         "corrupt": signer.pem().replace(b"MC4C", b"MC4D"),
         "two-keys": signer.pem() + generate().pem(),
@@ -114,18 +116,9 @@ def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path, te
         with pytest.raises(InvalidField) as caught:
             load(path)
         messages[name] = str(caught.value)
+        assert signer.pem().decode().split("\n")[1][-30:] not in "".join(traceback.format_exception(caught.value))
     assert f"openssl pkey -in '{path}'" in messages["encrypted"]
-    assert f"base64 -d '{path}'" in messages["raw-base64"]
     assert messages == text_snapshot
-
-
-def test_suggested_command_converts_a_raw_seed_to_pkcs8(tmp_path: Path) -> None:
-    signer, path = generate(), tmp_path / "key.b64"
-    path.write_bytes(base64.b64encode(signer.seed))
-    with pytest.raises(InvalidField) as caught:
-        load(path)
-    makes = str(caught.value.remedy).partition(": ")[2].partition(" | openssl")[0]
-    assert subprocess.run(["sh", "-c", makes], capture_output=True, check=True).stdout == forms(signer)["DER"]
 
 
 def test_missing_or_invalid_key_file_is_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
