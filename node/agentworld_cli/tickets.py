@@ -12,10 +12,10 @@ from agentworld_cli.formats import print_line
 from agentworld_cli.world_view import print_qr_code
 from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.fields import guess_duration
 from agentworld_core.player_claims import check_ticket_id
 from agentworld_core.token_revocations import NO_REVOCATIONS, TokenRevocations
 from agentworld_util.clock import timestamp, unix_ms
+from agentworld_util.durations import parse_typed_duration
 
 Players = Annotated[
     list[str] | None,
@@ -38,7 +38,7 @@ def parse_lifetime(expires: str | None, agent_ids: Sequence[str]) -> int:
         return TICKET_LIFETIME_MS
     if not agent_ids:
         raise InvalidField("applies only to new tickets", field="--expires", remedy="name their agents with --player")
-    lifetime_ms = guess_duration(expires.strip()) or 0
+    lifetime_ms = parse_typed_duration(expires) or 0
     if not MIN_LIFETIME_MS <= lifetime_ms <= MAX_LIFETIME_MS:
         remedy = "use a number and a unit, such as 90m, 12h or 7d"
         raise InvalidField("is not a duration from 1s to 366d", field="--expires", value=expires, remedy=remedy)

@@ -646,14 +646,6 @@ _DURATION_PATTERN = f"^{_DURATION_GROUPS}$".replace("(?!s)", "").replace("(?:", 
 DURATION_FORMAT = _pattern_rule(
     _DURATION_PATTERN, "is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms"
 )
-_UNIT_SPELLINGS = {
-    "d": "d|days?",
-    "h": "h|hrs?|hours?",
-    "m": "m|mins?|minutes?",
-    "s": "s|secs?|seconds?",
-    "ms": "ms|msecs?|milliseconds?",
-}
-_NUMBER_AND_UNIT = re.compile(r"\s*([0-9]{1,6}(?:\.[0-9]{1,3})?)\s*([a-z]+)\s*")
 _UNIT_MILLISECONDS = (("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 
 
@@ -661,11 +653,7 @@ def parse_duration(text: object, *, field: str) -> int:
     """Return a duration such as ``1h``, ``1m30s`` or ``500ms`` in milliseconds, or raise InvalidField for ``field``."""
     matched = _DURATION.fullmatch(text) if isinstance(text, str) and text else None
     if matched is None:
-        # Other spellings are recognized only to suggest a correction. Accepting them here would allow manifests that
-        # the CRD's pattern rejects on Kubernetes.
-        guessed_ms = guess_duration(text) if isinstance(text, str) else None
-        general_remedy = "use h, m, s or ms in this order, such as 1h, 1m30s, 1.5s or 500ms"
-        remedy = f"write {format_duration(guessed_ms)}" if guessed_ms else general_remedy
+        remedy = "use h, m, s or ms in this order, such as 1h, 1m30s, 1.5s or 500ms"
         raise InvalidField("is not a duration", field=field, value=text, remedy=remedy)
     return sum(
         _to_milliseconds(part, size)
@@ -687,23 +675,6 @@ def format_duration(milliseconds: int) -> str:
         if count:
             text += f"{count}{unit}"
     return text
-
-
-def guess_duration(text: str) -> int | None:
-    """Return the milliseconds of a duration in an unsupported spelling, such as ``10 sec``, ``1d`` or ``PT10S``.
-
-    Returns None if the text is not recognized.
-    """
-    # Remove the designators P and T of ISO 8601, which leaves only numbers and units.
-    rest = re.sub(r"\Ap(?=[0-9]+d)|\Apt|(?<=d)t", "", text.lower())
-    total = 0
-    while part := _NUMBER_AND_UNIT.match(rest):
-        unit = next((unit for unit, pattern in _UNIT_SPELLINGS.items() if re.fullmatch(pattern, part[2])), None)
-        if unit is None:
-            return None
-        total += _to_milliseconds(part[1], 86_400_000 if unit == "d" else dict(_UNIT_MILLISECONDS)[unit])
-        rest = rest[part.end() :]
-    return None if rest else total
 
 
 def _to_milliseconds(number: str, unit_ms: int) -> int:

@@ -43,13 +43,10 @@ def test_a_number_is_a_height(text, height):
         "2027-01-31 13:30:00 UTC",
         "'2027-01-31 14:30+01:00'",
         "2027-01-31 08:30 -0500",
-        "2027-01-31 19:00 UTC+5:30",
-        "31.01.2027 14:30 CET",
-        "1/31/2027 8:30am EST",
-        "31/1/2027 2:30 PM Europe/Berlin",
-        "Sun Jan 31 13:30:00 UTC 2027",
-        "Sun, 31 Jan 2027 13:30:00 GMT",
-        "January 31st at 13:30 utc",
+        "2027-01-31 19:00 +05:30",
+        "2027-01-31 14:30:00+01",
+        "2027-01-31 14:30 Europe/Berlin",
+        "2027-01-31t13:30:00.0009999z",
         datetime.datetime(2027, 1, 31, 13, 30, tzinfo=datetime.UTC),
     ],
 )
@@ -62,10 +59,10 @@ def test_a_time_with_a_zone_needs_no_note(text):
     ("text", "start", "end"),
     [
         ("yesterday", "2027-03-27T23:00:00.000Z", "2027-03-28T21:59:59.999Z"),
-        ("Sunday", "2027-03-27T23:00:00.000Z", "2027-03-28T21:59:59.999Z"),
-        ("3pm", "2027-03-29T13:00:00.000Z", "2027-03-29T13:00:00.999Z"),
+        ("Today", "2027-03-28T22:00:00.000Z", "2027-03-29T21:59:59.999Z"),
+        ("15:00", "2027-03-29T13:00:00.000Z", "2027-03-29T13:00:00.999Z"),
         ("yesterday 9:05", "2027-03-28T07:05:00.000Z", "2027-03-28T07:05:00.999Z"),
-        ("Dec 24", "2026-12-23T23:00:00.000Z", "2026-12-24T22:59:59.999Z"),
+        ("2026-12-24", "2026-12-23T23:00:00.000Z", "2026-12-24T22:59:59.999Z"),
         ("2027-01-31T14:30:00.5", "2027-01-31T13:30:00.500Z", "2027-01-31T13:30:00.500Z"),
         (datetime.date(2027, 1, 31), "2027-01-30T23:00:00.000Z", "2027-01-31T22:59:59.999Z"),
     ],
@@ -92,16 +89,20 @@ def test_a_pasted_unix_time_is_not_taken_for_a_height():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("01/02/2027", "2027-01-02 or 2027-02-01"),
+        ("01/02/2027", "YYYY-MM-DD"),
+        ("2:30 PM", "24-hour clock"),
         ("2027-03-28 02:30", "daylight saving"),
         ("2026-10-25 02:30 Europe/Berlin", "daylight saving"),
         ("2027-01-31 14:30 IST", "ambiguous time zone IST"),
         ("2027-01-31 14:30 Europe/Atlantis", "time zone Europe/Atlantis"),
         *(
             (text, "neither a height nor a time")
-            for text in ("", "-5", "1.5", "UTC", "HEAD", "25:00", "13pm", "2 months")
+            for text in ("", "-5", "1.5", "UTC", "HEAD", "25:00", "14.30", "2 months", "1M", "2 M ago")
         ),
-        *((text, "neither") for text in ("2027-02-30", "14:30Z CET", "14:30 15:30", "9" * 30, "9" * 400 + "h")),
+        *(
+            (text, "neither")
+            for text in ("2027-02-30", "2027-01-31+01:00", "14:30Z CET", "14:30 15:30", "9" * 30, "9" * 400 + "h")
+        ),
     ],
 )
 def test_an_unclear_text_is_refused(text, message):
@@ -113,7 +114,6 @@ def test_a_timedelta_is_a_time_in_the_past_and_not_a_time_of_day():
     assert parse(datetime.timedelta(hours=2)) == parse(-datetime.timedelta(hours=2)) == parse("2 hours ago")
 
 
-@pytest.mark.parametrize("text", ["1M", "-3M", "2 M ago"])
-def test_a_capital_m_is_not_taken_as_minutes(text):
-    with pytest.raises(InvalidField, match="months"):
-        parse(text)
+def test_a_day_can_have_a_zone():
+    assert format_iso(parse("2027-01-31 -05:00").time_ms) == "2027-01-31T05:00:00.000Z"
+    assert format_iso(parse("yesterday UTC", is_end=True).time_ms) == "2027-03-28T23:59:59.999Z"

@@ -1,7 +1,6 @@
 """Tests for parsing and formatting durations in manifests."""
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import format_duration, parse_duration
@@ -21,31 +20,7 @@ def test_invalid_duration_is_rejected_with_field_and_value(text: object) -> None
         parse_duration(text, field="spec.f")
     assert caught.value.field == "spec.f"
     assert caught.value.value == text
-
-
-@pytest.mark.parametrize(
-    ("text", "right"),
-    [
-        ("10 s", "10s"),
-        ("10sec", "10s"),
-        ("1d", "24h"),
-        ("PT1M30S", "1m30s"),
-        ("P1DT2H", "26h"),
-        ("1 Hour 5 min", "1h5m"),
-    ],
-)
-def test_other_notation_is_rejected_with_the_correct_spelling(text: str, right: str) -> None:
-    with pytest.raises(InvalidField) as caught:
-        parse_duration(text, field="spec.f")
-    assert str(caught.value.remedy).endswith(f" {right}")
-
-
-@pytest.mark.parametrize("text", ["10", "P1M", "1w", "10 s or so"])
-def test_ambiguous_duration_is_rejected_with_an_example(text: str, text_snapshot: SnapshotAssertion) -> None:
-    with pytest.raises(InvalidField) as caught:
-        parse_duration(text, field="spec.f")
     assert "1m30s" in str(caught.value.remedy)
-    assert str(caught.value) == text_snapshot
 
 
 @pytest.mark.parametrize("milliseconds", [0, 1, 999, 1_000, 90_000, 86_400_000, 3_661_001, 123_456_789])
