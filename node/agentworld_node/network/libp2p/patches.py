@@ -1,4 +1,8 @@
-"""Replace three classes that libp2p instantiates by name, and for which it has no setting."""
+"""Replace three classes that libp2p instantiates by name, and for which it has no setting.
+
+Without them, a node would lose gossip in a burst, could not apply bans and limits to IPv6 addresses, and would not
+start on a machine without a name server.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ class DualStackTcpStream(TrioTCPStream):
 def apply() -> None:
     """Install the replacements. This may be called more than once."""
     for module, name, replacement in (
-        # Creating a resolver would trigger a deferred import, and the node resolves names itself.
+        # Creating a resolver fails if /etc/resolv.conf names no server, and the node resolves names itself.
         (swarm, "DNSResolver", lambda: None),
         (pubsub, "RpcQueue", BoundedRpcQueue),
         (tcp, "TrioTCPStream", DualStackTcpStream),
