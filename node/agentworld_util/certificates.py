@@ -200,15 +200,12 @@ def _normalize_key(data: bytes) -> str:
         # The validation takes seconds for a large key. Only OpenSSL uses the key, and the test connection checks it.
         key = load_pem_private_key(pem, password=None, unsafe_skip_rsa_key_validation=True)
     except TypeError:
-        raise InvalidField(
-            "is encrypted", field="tls.key", remedy="remove the passphrase with `openssl pkey`"
-        ) from None
+        remedy = "remove the passphrase with `openssl pkey`"
+        raise InvalidField("is encrypted", field="tls.key", remedy=remedy) from None
     except UnsupportedAlgorithm:
         raise InvalidField("has an unsupported type", field="tls.key", remedy=_KEY_TYPES) from None
     except ValueError:
-        raise InvalidField(
-            "contains no intact private key in PEM format", field="tls.key", remedy=_KEY_REMEDY
-        ) from None
+        raise InvalidField("contains no intact private key", field="tls.key", remedy=_KEY_REMEDY) from None
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
