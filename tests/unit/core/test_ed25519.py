@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from agentworld_core import signing
 from agentworld_core.hashing import digest
-from agentworld_core.signing import COFACTORED, Ed25519Signer, openssl_accepts, strict, verify_bytes
+from agentworld_core.signing import COFACTORED, Ed25519Signer, openssl_accepts, verify_bytes
 from tests.unit.core.curve import ORDER, CraftedSigner, mixed_signatures, odd_encodings
 from tests.unit.node.material import signer
 
@@ -50,7 +50,7 @@ def test_verification_result_does_not_depend_on_the_library(
     name: str, quick: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not quick:
-        monkeypatch.setattr(signing, "_fast_verifier", lambda: None)
+        monkeypatch.setattr(signing, "_is_libsodium_strict", lambda: False)
     *case, expected = SIGNATURES[name]
     assert verify_bytes(*case) is expected
     if len(case[0]) == 32 and len(case[1]) == 64:
@@ -66,15 +66,15 @@ def test_small_order_keys_give_the_same_result_as_openssl(point: bytes) -> None:
             assert verify_bytes(*case) is openssl_accepts(*case)
 
 
-def test_library_that_accepts_more_than_openssl_is_not_used() -> None:
-    assert strict(lambda _key, _signature, _data: True) is None
-    assert strict(openssl_accepts) is openssl_accepts
-    assert strict(None) is None
+def test_library_that_accepts_more_than_openssl_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signing, "crypto_sign_open", lambda *_: b"")
+    monkeypatch.setattr(signing, "_is_libsodium_strict", signing._is_libsodium_strict.__wrapped__)
+    assert not verify_bytes(*COFACTORED)
+    assert verify_bytes(KEY, GOOD, DATA)
 
 
 @pytest.mark.slow
 def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert signing._fast_verifier() is not None
     asked: list[bytes] = []
 
     def refuse(_key: bytes, _signature: bytes, data: bytes) -> bool:
