@@ -38,7 +38,7 @@ _EXIT_CODE_NOTE = "After exit code 3, the outcome may be unknown: a submitted ac
 _INPUT_FORMATS = """\
 ## Input formats
 
-- Files may be UTF-8 or UTF-16, with any line endings.
+- Files may be UTF-8 or UTF-16, with any line endings. Python scripts must be UTF-8.
 - JSON must not have comments, trailing commas or duplicate keys. Integers have up to 64 bits, and a number with a point
   or an exponent is a float.
 - Manifests are parsed as in Kubernetes: `no` is false, `010` is 8, and `1:30` is a string.

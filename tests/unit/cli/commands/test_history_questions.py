@@ -283,7 +283,7 @@ def test_a_time_stands_for_a_height(day, tmp_path):
         (["inspect", "block", "2025-12-31 UTC"], 1, "give a later time"),
         (["inspect", "rows", "--height", "soon"], 2, "is neither a height nor a time"),
         (["inspect", "rows", "--height", "-1"], 2, "is neither a height nor a time"),
-        (["diff", "3/4/2026", "HEAD"], 2, "can mean two dates"),
+        (["diff", "3/4/2026", "HEAD"], 2, "write it as YYYY-MM-DD"),
         (["debug", "--from", "2026-01-01 02:10 UTC", "--to", "2026-01-01 02:20 UTC"], 1, "no block in this range"),
         (["events", "--from", "2026-01-01 18:00 UTC"], 0, "which is before the range"),
         (["events", "--to", "2025-12-31 UTC"], 0, "the range ends before the beginning of the world"),
