@@ -9,5 +9,5 @@ from __future__ import annotations
 from typing import Any
 
 
-def protect_own_names(_api: dict[str, Any]) -> None:
+def protect_own_names(api: dict[str, Any]) -> None:
     """Do nothing."""
