@@ -10,6 +10,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from rich.console import Console
+from rich.table import Column, Table
+from rich.text import Text
+
 from agentworld.studies.design import Design
 from agentworld.studies.interrupts import run_blocking
 from agentworld.studies.journal import Record, copy_rounds, read_record
@@ -64,7 +68,8 @@ def _run(design: Design, models: Models | None, *, options: argparse.Namespace) 
     stop = asyncio.Event()
     work = run_study(design, options.directory, models=models, limits=Limits(**limits), stop=stop, flags=flags)
     result, warnings = run_blocking(work, stop)
-    sys.stdout.write(f"{_format_table(result.usage)}\nstate root: {result.world.state_root}\n")
+    _print_usage(result.usage)
+    sys.stdout.write(f"state root: {result.world.state_root}\n")
     sys.stdout.flush()
     sys.stderr.writelines(f"warning: {warning}\n" for warning in warnings)
 
@@ -91,18 +96,17 @@ def _select(values: dict[str, Any], *names: str) -> dict[str, Any]:
     return {name: value for name in names if (value := values.get(name)) is not None}
 
 
-def _format_table(rows: list[dict[str, Any]]) -> str:
+def _print_usage(rows: list[dict[str, Any]]) -> None:
     has_one_model = len({row["model"] for row in rows}) == 1
     hidden = {"calls_without_note", *(["model"] if has_one_model else [])}
     if not any(row["turns_without_usage"] for row in rows):
         hidden.add("turns_without_usage")
-    columns = []
-    for name in rows[0]:
-        if name not in hidden:
-            cells = [name, *(f"{row[name]:.6f}" if name == "cost" else str(row[name]) for row in rows)]
-            width = max(map(len, cells))
-            columns.append([cell.rjust(width) for cell in cells])
-    return "\n".join(map("  ".join, zip(*columns, strict=True)))
+    names = [name for name in rows[0] if name not in hidden]
+    table = Table(*(Column(name, justify="right") for name in names), box=None, pad_edge=False)
+    for row in rows:
+        table.add_row(*(Text(f"{row[name]:.6f}" if name == "cost" else str(row[name])) for name in names))
+    # At the width of a terminal, rich would cut digits off the numbers.
+    Console(width=10_000, force_jupyter=False).print(table)
 
 
 def _build_parser(*, needs_api: bool) -> argparse.ArgumentParser:

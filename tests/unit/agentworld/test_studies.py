@@ -336,6 +336,15 @@ def test_the_history_has_native_tool_calls_and_no_empty_message(study, tmp_path)
     assert remembered == [call, f"I roll.\n{call}", "(no answer)"]
 
 
+def test_the_command_line_prints_usage_as_plain_text_at_full_width(study, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "40")
+    models = dict(zip(AGENTS, (Scripted(name=name) for name in ("[/b]", ":smile:", "[red]c")), strict=True))
+    study.main(models, arguments=["run", str(tmp_path / "run")])
+    header, *rows = (line.split() for line in capsys.readouterr().out.splitlines()[-5:-1])
+    assert [row[header.index("model")] for row in rows] == ["[/b]", ":smile:", "[red]c"]
+    assert {len(row) for row in rows} == {len(header)}
+
+
 def test_the_command_line_refuses_a_timeout_above_an_hour(study, recorded):
     with pytest.raises(SystemExit, match="at most 3600 s"):
         study.main(arguments=["resume", str(recorded), "--url", "http://127.0.0.1:1/v1", "--timeout", "86400"])
