@@ -92,9 +92,7 @@ def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
     assert readme.endswith(f"| `town` | CPU | **0.5 cores** |  |\n\n{END}\nafter\n")
 
 
-@pytest.mark.parametrize(
-    ("old", "new"), [("laptop", "server"), ("3.11", "3.12"), ("0.3.0", "0.4.0"), ("with", "without")]
-)
+@pytest.mark.parametrize(("old", "new"), [("laptop", "server"), ("3.11", "3.12"), ("0.3.0", "0.4.0")])
 def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: str, new: str) -> None:
     first = "a laptop, Python 3.11, agent-world 0.3.0"
     second = first.replace(old, new)
