@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -36,7 +35,7 @@ from agentworld_core.ledger.engine_stack import DiagnosticReplay
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
 from agentworld_core.ledger.journal import read_events
-from agentworld_core.ledger.validate import Verified, check_links, replay_bundle
+from agentworld_core.ledger.validate import check_links, replay_bundle
 from agentworld_core.messages import (
     ActionBatch,
     BlockBundle,
@@ -48,7 +47,6 @@ from agentworld_core.messages import (
     WorldBlock,
     WorldEvent,
 )
-from agentworld_core.world.actions import select_valid
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_util.engine import engine_name
 from agentworld_util.fetch_ahead import fetch_ahead
@@ -56,8 +54,6 @@ from agentworld_util.files import atomic_writer
 from agentworld_util.os_errors import reason_of, remedy_of
 
 BUNDLE_LIMIT = 32 * 1024 * 1024
-_MIN_ACTIONS = 8
-"""Passing a smaller block to a thread takes longer than verifying it."""
 
 
 @dataclass(frozen=True)
@@ -320,21 +316,20 @@ class Verifier:
         if self._store is not None:
             limit = self._store._count_uncached(self.chain.height + 1, limit)  # noqa: SLF001 - not a part of the API
         bundles = (await source.blocks(self.chain.height + 1, limit=limit))[: end - self.chain.height]
-        with verifying_ahead(bundles if self.replay else (), self.genesis.world_id) as verified:
-            for bundle in bundles:
-                await self._verify_block(bundle, source, next(verified, None))
-                if self._store is not None:
-                    self._store.put(bundle)
-                progress(self.chain.height)
+        for bundle in bundles:
+            await self._verify_block(bundle, source)
+            if self._store is not None:
+                self._store.put(bundle)
+            progress(self.chain.height)
         self._fetched += len(bundles)
         return len(bundles)
 
-    async def _verify_block(self, bundle: BlockBundle, source: WorldSource, verified: Verified | None = None) -> None:
+    async def _verify_block(self, bundle: BlockBundle, source: WorldSource) -> None:
         """Verify the next block and advance the chain. Raise VerificationFailed if the block is invalid."""
         chain, execution = self.chain, None
         try:
             if self.replay and isinstance(chain, ChainState):
-                execution = replay_bundle(chain, bundle, verified=verified)
+                execution = replay_bundle(chain, bundle)
                 self.chain = replayed = execution.chain_after(bundle.block)
                 if self._key_changes is not None:
                     self._key_changes += key_changes_of(execution, replayed.tree)
@@ -431,20 +426,3 @@ def _store_errors(folder: Path) -> Iterator[None]:
     except OSError as error:
         message = f"cannot be used on this machine: {reason_of(error)}"
         raise InvalidField(message, field="store", value=folder, remedy=remedy_of(error)) from error
-
-
-@contextmanager
-def verifying_ahead(bundles: Sequence[BlockBundle], world_id: str) -> Iterator[Iterator[Verified | None]]:
-    """Yield an iterator that has, for each block, the actions that are known to be valid, or None.
-
-    The thread only accepts actions. The replay checks all others itself, and so reports their errors.
-    """
-    thread = ThreadPoolExecutor(1, thread_name_prefix="agentworld-signatures")
-    try:
-        futures: list[Future[list[str]] | None] = [
-            thread.submit(select_valid, actions, world_id) if len(actions) >= _MIN_ACTIONS else None
-            for actions in (bundle.batch.actions for bundle in bundles)
-        ]
-        yield (None if future is None else frozenset(future.result()).__contains__ for future in futures)
-    finally:
-        thread.shutdown(cancel_futures=True)
