@@ -21,7 +21,7 @@ from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RefusedChange
 from agentworld_core.messages import Directory
-from agentworld_core.planning.topology import NodePlan, is_same_backup, settings_revision, tolerated_faults
+from agentworld_core.planning.topology import NodePlan, is_same_backup, tolerated_faults
 
 _NO_BACKUP = {name: value for name, value in vars(NodeStatus()).items() if name.startswith("bucket_")}
 
@@ -214,17 +214,15 @@ class ObservedWorld(Observation):
         return storage_of(members, self.topology.storage_node_names, has_own_keys=self.topology.has_own_keys)
 
     @functools.cached_property
-    def _settings_revision(self) -> str:
-        return settings_revision(self.topology.world.spec)
-
-    @functools.cached_property
     def backup_reports(self) -> Mapping[str, NodeStatus]:
         """The statuses of the nodes, without any statement about a bucket or key backup that the spec has replaced."""
-        return {name: about_backup_of(status, self._settings_revision) for name, status in self.statuses.items()}
+        revision = self.topology.settings_revision
+        return {name: about_backup_of(status, revision) for name, status in self.statuses.items()}
 
     def behind_settings(self) -> list[str]:
         """Return the names of the nodes that run with earlier settings."""
-        behind = {name for name, status in self.statuses.items() if status.settings_revision != self._settings_revision}
+        revision = self.topology.settings_revision
+        behind = {name for name, status in self.statuses.items() if status.settings_revision != revision}
         return [name for name in self.listeners if name in behind]
 
     @property

@@ -6,6 +6,7 @@ be used in gossip topics, file names, Kubernetes names and state keys without es
 
 from __future__ import annotations
 
+import functools
 import re
 import unicodedata
 
@@ -146,6 +147,7 @@ def membership_key(world_id: str) -> str:
     return f"/aw/world/{check_id(world_id, field='world_id')}/membership"
 
 
+@functools.lru_cache(maxsize=4096)  # the operator derives the id of every node at every poll
 def peer_id_of(public_key: bytes) -> str:
     """Return the libp2p peer id (a base58 identity multihash, ``12D3Koo…``) of a 32-byte Ed25519 public key."""
     if len(public_key) != 32:

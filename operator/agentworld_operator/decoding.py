@@ -29,12 +29,15 @@ def decode_json(document: bytes | str) -> Any:
     data = document.encode(errors="replace") if isinstance(document, str) else document
     if not _is_shallow(data):
         data = _cut_deep_values(data)
-    return json.loads(data.decode(errors="replace"), parse_int=_parse_integer)
+    return _DECODER.decode(data.decode(errors="replace"))
 
 
 def _parse_integer(digits: str) -> int | float:
     # ``int`` refuses thousands of digits. The API server also reads a number beyond 64 bits as a float.
     return int(digits) if len(digits) <= _MAX_INTEGER_LENGTH else float(digits)
+
+
+_DECODER = json.JSONDecoder(parse_int=_parse_integer)
 
 
 def _is_shallow(data: bytes) -> bool:

@@ -27,6 +27,9 @@ POLL_BATCH_SIZE, POLL_PAUSE_SECONDS = 10, 0.05
 If all Worlds were polled at once, the last answers would time out on the event loop, and each would cause a reconcile.
 """
 
+SEARCH_PAUSE_SECONDS = 0.5
+"""The shortest pause after all due polls have started. Each search for the next ones visits every World."""
+
 FAILURE_DELAY_SECONDS = 60.0
 """The delay until a World is reconciled whose poll has failed unexpectedly."""
 
@@ -67,8 +70,11 @@ class Poller:
                 for poll_at, key in waiting[:POLL_BATCH_SIZE]:
                     if poll_at + patience <= now:
                         polls.create_task(self.poll(key))
-                pause = waiting[0][0] - now if waiting else longest_pause
-                await asyncio.sleep(min(max(pause, POLL_PAUSE_SECONDS), longest_pause))
+                if len(waiting) > POLL_BATCH_SIZE and waiting[POLL_BATCH_SIZE][0] <= now:
+                    pause = POLL_PAUSE_SECONDS
+                else:
+                    pause = max(waiting[0][0] - now, SEARCH_PAUSE_SECONDS) if waiting else longest_pause
+                await asyncio.sleep(min(pause, longest_pause))
 
     async def poll(self, key: WorldKey) -> None:
         """Poll the nodes of a World, unless another operator manages it or a reconcile is about to poll them."""

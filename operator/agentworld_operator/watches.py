@@ -186,6 +186,10 @@ class _NoDiffBase(kopf.DiffBaseStorage):
     events of that object.
     """
 
+    def build(self, *, body: kopf.Body, extra_fields: object = None) -> kopf.BodyEssence:  # noqa: ARG002
+        """Return no current state. kopf would make a deep copy of the object for every event."""
+        return {}
+
     def fetch(self, *, body: kopf.Body) -> None:
         """Return no previous state."""
 

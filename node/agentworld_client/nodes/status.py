@@ -80,10 +80,19 @@ def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
     if kind in _PARSERS:
         return _PARSERS[kind]
     fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
-    readers = [(field.name, field.metadata["read"], _path_of(field).split(".")) for field in fields]
+    sections: dict[tuple[str, ...], list[tuple[str, str, Callable[[object], object]]]] = {}
+    for field in fields:
+        *parents, key = _path_of(field).split(".")
+        sections.setdefault(tuple(parents), []).append((field.name, key, field.metadata["read"]))
 
     def read(value: object) -> _T:
-        return kind(**{name: parse(_value_at(value, *path)) for name, parse, path in readers})
+        present = {}
+        for parents, readers in sections.items():
+            if isinstance(section := _value_at(value, *parents), dict):
+                for name, key, parse in readers:
+                    if (item := section.get(key)) is not None:
+                        present[name] = parse(item)
+        return kind(**present)
 
     _PARSERS[kind] = read
     return read

@@ -10,6 +10,7 @@ MembershipKey for each Validator that has none, and a governance key if the Worl
 from __future__ import annotations
 
 import dataclasses
+import functools
 import itertools
 import json
 import re
@@ -113,6 +114,11 @@ class Topology:
 
     former_keys: tuple[str, ...] = ()
     """The names in ``keys`` that no resource declares any more. See ``with_former_governance``."""
+
+    @functools.cached_property
+    def settings_revision(self) -> str:
+        """The revision of the World's settings, which every poll compares with those of the nodes."""
+        return settings_revision(self.world.spec)
 
     @property
     def party(self) -> str:
