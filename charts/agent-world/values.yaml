@@ -119,7 +119,7 @@ operator:
       cpu: "1"
       # -- Memory limit of the operator's container. Memory usage grows with the number of Worlds, but not with their
       # number of blocks.
-      memory: 512Mi
+      memory: 1Gi
   # -- Size limit of the writable `/tmp` volume. The rest of the file system is read-only.
   tmpSizeLimit: 64Mi
   startupProbe:
