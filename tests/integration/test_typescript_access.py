@@ -45,7 +45,7 @@ const failure = (pending) => pending.then(
 FORBID_POST = f"""{AWAIT_HANDSHAKES} {{
   const https = process.getBuiltinModule("https");
   const {{ request }} = https;
-  https.request = (url, options) => (options.method === "POST" ? process.exit(7) : request(url, options));
+  https.request = (...values) => (values.at(-1).method === "POST" ? process.exit(7) : request(...values));
 }}"""
 
 
