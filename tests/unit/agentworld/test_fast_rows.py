@@ -187,3 +187,17 @@ def test_a_rule_stores_subclasses_of_floats_and_containers_but_of_no_other_type(
     assert failures == {(name, place) for name, place in outcomes if name not in ("float", "list", "dict")}
     monkeypatch.setattr(FastChain, "_open_shortcut", lambda _: None)
     assert put_subclasses(path) == (outcomes, events)
+
+
+@pytest.mark.slow
+def test_a_row_that_fails_in_the_middle_of_its_encoding_leaves_nothing_in_the_next_one(tmp_path):
+    (path := tmp_path / "x.py").write_text(
+        "from agentworld import on, rows\ntable = rows('table')\n"
+        "@on('x.put')\ndef put(state, action, code: int):\n    table['key'] = ['a', chr(code)]\n"
+    )
+    world = World(path, fast=True, strict=True)
+    ada = world.agent("ada")
+    with pytest.raises(RuleFailed):
+        ada.act("x.put", code=0xD800)
+    ada.act("x.put", code=98)
+    assert world.value("row/x/table/key") == ["a", "b"]
