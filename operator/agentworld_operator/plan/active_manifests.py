@@ -56,6 +56,8 @@ class RefusedEdit:
     def message(self) -> str:
         """A text that names the refused fields with their remedies, and says what is active."""
         subject, errors = " ".join(self.key), "; ".join(map(str, self.errors))
+        if self.last_valid is None and self.live is not None and label(self.live, IMPLIED_LABEL) == "true":
+            return f"the edit of {subject} is refused, and the World uses it as generated: {errors}"
         if self.last_valid is None:
             return f"{subject} is refused, and the World runs without it: {errors}"
         if self.live is None:

@@ -110,6 +110,11 @@ def test_a_world_is_not_done_while_its_nodes_hold_a_directory_that_a_revocation_
     check_steps(30218, [("scale", 7352), ("wait-for-directory", 12), ("undo", 0), ("revoke", 994)])
 
 
+@pytest.mark.slow
+def test_a_refused_patch_of_a_validator_that_was_just_generated_is_reported_as_an_edit() -> None:
+    check_steps(50091, [("apply-over", 6401), ("undo", 0), ("wait", 1), ("apply-over", 9854)])
+
+
 @pytest.mark.long
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
