@@ -8,8 +8,8 @@ import pytest
 # At exit, Python clears the modules that are still referenced, in the reverse order of their imports.
 PROGRAM = """
 import os, sys, wasmtime
-from agentworld_sandbox.libc import locate_function
-sys.kept, os.kept = (os, wasmtime._ffi), locate_function("exp")
+from agentworld_sandbox.libc import load_function
+sys.kept, os.kept = (os, wasmtime._ffi), load_function("exp")
 """
 
 

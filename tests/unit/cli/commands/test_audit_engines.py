@@ -219,7 +219,6 @@ class TestOwnFaults:
         with engine_stack(is_small=False) as sandbox:
             write_archive(one, record(sandbox), sandbox)
             sandbox.call = fail
-            sandbox.call_in_a_row = lambda *_, **__: ()
             words = {
                 "verify": (one, "--replay"),
                 "export": (new, "--source", one),
@@ -305,7 +304,6 @@ class TestOwnFaults:
         ledger = Ledger.open(tmp_path, chain.genesis, sandbox=sandbox)
         await ledger.apply(chain.bundles[0])
         sandbox.call = fail
-        sandbox.call_in_a_row = lambda *_, **__: ()
         with pytest.raises(SystemRefused, match="this machine"):
             await ledger.apply(chain.bundles[1])
         assert (ledger.height, ledger.failure.reason) == (1, "out_of_memory")

@@ -182,9 +182,9 @@ async def test_the_agent_cannot_act_on_unproven_credits(low_rate, holder, route)
 
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_proof_is_verified_once(holder, monkeypatch, route):
-    ada, verify, verified = agent("ada"), screening.verify_envelopes_natively, []
+    ada, verify, verified = agent("ada"), screening.check_envelope, []
     await holder.ask(route, register(ada))
-    monkeypatch.setattr(screening, "verify_envelopes_natively", lambda *given: verified.append(1) or verify(*given))
+    monkeypatch.setattr(screening, "check_envelope", lambda *given: verified.append(1) or verify(*given))
     assert (await holder.ask(route, move(ada)), verified) == (["committed"], [1])
 
 
