@@ -78,6 +78,8 @@ class SimulatedCluster(SimulatedPlane):
         self.stale_reconciles = 0
         self.lost_pods: set[str] = set()
         """The pods that were deleted since the oracles last ran."""
+        self.sound_worlds: set[tuple[int, str]] = set()
+        """The cluster and the uid of each World that has been reconciled while no manifest needed a missing object."""
         self.running_when_polled: set[str] = set()
         self.ledger = Ledger(lambda: self.chain, lambda: self.now_ms)
         self.own_objects: dict[tuple[str, str], Mapping[str, str]] = {}

@@ -22,6 +22,9 @@ def check_mistakes(oracles: Oracles, plane: SimulatedCluster) -> None:
     # A new World, or one that has yet to adopt its objects, has no valid manifests to run from.
     if "genesisHash" not in world["status"] or world["spec"].get("paused"):
         return
+    identity = plane.clusters, world["metadata"]["uid"]
+    if all(item.named != MISSING for _, item in present_mistakes(plane)):
+        plane.sound_worlds.add(identity)
     if not plane.refusals:
         _check_tokens(plane, world["spec"])
     elif any(item.kind == "Pod" for item in plane.refusals):
@@ -34,7 +37,9 @@ def check_mistakes(oracles: Oracles, plane: SimulatedCluster) -> None:
         if _needs_pod(plane, name, world["spec"]):
             pod = plane.resources("Pod").get(name)
             require(pod, "REPAIRS", f"the pod of {name} has not returned")
-            require(MISSING not in json.dumps(pod), "REPAIRS", f"the new pod of {name} needs a missing object")
+            # A World that was created with such a reference has no other template, and waits for the object.
+            can_start = MISSING not in json.dumps(pod) or identity not in plane.sound_worlds
+            require(can_start, "REPAIRS", f"the new pod of {name} needs a missing object")
             oracles.reached.update(["pod returned beside a mistake"] if is_refusing(plane) else [])
 
 
