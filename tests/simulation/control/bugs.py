@@ -55,7 +55,11 @@ def _leave_peers_open(patch: pytest.MonkeyPatch) -> None:
 
 BUGS = [
     Bug("deletes what a pending directory lists", ("KEYS",), _ignore_pending),
-    Bug("forgets the edits of a deleted resource", ("KEPT",), lambda p: p.setattr(world, "record_edits", _do_nothing)),
+    Bug(
+        "forgets the edits of a deleted resource",
+        ("STORED", "KEPT"),
+        lambda p: p.setattr(world, "record_edits", _do_nothing),
+    ),
     Bug(
         "leaves the edits out of the key backup",
         ("KEPT",),
