@@ -41,12 +41,14 @@ def follow_remedy(user: User) -> str | None:
     texts = list(complaints(user.plane))
     # A held rollout is no fault, but it can be the cause of one.
     texts += [(WORLD, user.plane.condition(WORLD, "Progressing").get("message", ""))] if texts else []
-    for phrase, remedy in REMEDIES.items():
+    # A remedy that has not helped five times waits for the others, since the statuses may name several causes.
+    for phrase, remedy in sorted(REMEDIES.items(), key=lambda item: user.remedies[item[0]] >= 5):
         for key, text in texts:
             for match in re.finditer(phrase, text):
                 before = len(user.notes)
                 remedy(user, key, match)
                 if any(not note.startswith("refused") for note in user.notes[before:]):
+                    user.remedies[phrase] += 1
                     return phrase
     return None
 

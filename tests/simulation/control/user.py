@@ -97,6 +97,7 @@ class User:
         """The keys and network identities that the user has generated, by key ID."""
         self.notes: list[str] = []
         """A line for each edit."""
+        self.remedies: Counter[str] = Counter()
         self.writes: Counter[Key] = Counter()
         """How often the user has written the spec of each resource."""
         self._seed = seed
