@@ -21,6 +21,7 @@ from tests.simulation.control.edits import (
     restart,
     scale,
 )
+from tests.simulation.control.mistake_oracles import is_refusing
 from tests.simulation.control.oracles import require
 from tests.simulation.control.plane import SimulatedPlane
 from tests.simulation.control.user import NAME, WORLD, User
@@ -160,7 +161,7 @@ class KnownProblems:
         text = " ".join(f"{row['reason']}: {row.get('message', '')}" for row in rows if row["status"] != "Unknown")
         for reason, trouble in list(troubles.items()):
             subject = (id(trouble), world["metadata"].get("uid"), *self._describe_subject(world, reason, trouble))
-            has_no_bucket = reason == _BACKUP and "objectStore" not in world["spec"].get("storage", {})
+            has_no_bucket = reason == _BACKUP and not self._has_bucket(world)
             if has_no_bucket or self._shown.get(reason, subject) != subject:
                 del troubles[reason]  # the volume has grown, or the node or the bucket is gone
                 self._shown.pop(reason, None)
@@ -170,6 +171,12 @@ class KnownProblems:
             else:
                 degraded = self._plane.condition(WORLD, "Degraded")
                 require(reason not in self._shown, "KNOWN", f"{reason} has not ended, but Degraded is {degraded}")
+
+    def _has_bucket(self, world: Any) -> bool:
+        """Return whether the active manifest has a bucket, which a refused edit does not give it."""
+        if isinstance(self._plane, SimulatedCluster) and is_refusing(self._plane):
+            return bool(world["status"].get("storage", {}).get("bucketLocation"))
+        return "objectStore" in world["spec"].get("storage", {})
 
     def _describe_subject(self, world: Any, reason: str, trouble: Trouble) -> list[Any]:
         validator = self._plane.resources("Validator").get(trouble.node)
