@@ -79,6 +79,9 @@ class ClusterOracles(Oracles):
         require(height <= backup.height, "STATUS", f"{where} ends at {backup.height}, and not at {height}")
 
     def _check_confirmations(self, rows: list[Spec]) -> None:
+        if self.plane.refusals:  # a statement that could not be stored is unknown until the nodes are back
+            listed = [row["keyId"] for row in rows]
+            self._converged = {key_id: names for key_id, names in self._converged.items() if key_id in listed}
         for row in rows:
             pending = row.get("pendingNodes", [])
             if (lacking := self._converged.get(row["keyId"])) is not None:
