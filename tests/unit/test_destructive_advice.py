@@ -141,7 +141,6 @@ HARMLESS = (
     "rm {shlex.quote(str(self.folder / UNSIGNED_DIR",  # likewise
     "patch configmap {config_map} --type merge",  # likewise
     "If another MembershipKey has replaced it, delete it",  # no membership directory lists that key any more
-    "--force-reinstall",
     "get, patch",  # the verbs of a Role
     "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",

@@ -274,7 +274,8 @@ async def test_the_state_root_does_not_depend_on_how_long_a_model_thinks(tmp_pat
 
 async def test_a_world_on_a_node_is_still_sealed_periodically(tmp_path, shorten, monkeypatch):
     shorten(mcp_server, "SEAL_SECONDS", 0.001)
-    monkeypatch.setattr(MemoryGateway, "is_in_process", False)
+    for module in ("server", "transcript"):
+        monkeypatch.setattr(f"agentworld_client.mcp.{module}.is_in_process", lambda _client: False)
     world = World()
     async with playing(world, record=tmp_path) as (server, _):
         server.note("ada")
