@@ -64,4 +64,4 @@ guarded(lambda: __import__("ssl"))
 """
     words = [sys.executable, "-c", program]
     ended = subprocess.run(words, check=False, capture_output=True, text=True, timeout=120)
-    assert ("OpenSSL" in ended.stderr, "Traceback" in ended.stderr) == (True, False)
+    assert ("_ssl" in ended.stderr, "Traceback" in ended.stderr) == (True, False)
