@@ -21,13 +21,13 @@ from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
 from tests.effort import few_of
-from tests.integration.test_typescript_client import QUIET, package, project
+from tests.integration.test_typescript_client import QUIET, project
 from tests.integration.worlds import LocalWorld, world
 from tests.js_packages import ROOT, run
 from tests.system_packages import provide
 from tests.waiting import until
 
-__all__ = ["package", "project"]  # fixtures
+__all__ = ["project"]  # a fixture
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")
 MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_cli import main; main()"
 PATIENT = "from agentworld_cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
