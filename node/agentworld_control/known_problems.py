@@ -25,7 +25,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.statuses import MAX_KNOWN_PROBLEMS, MAX_PROBLEM_LENGTH
 from agentworld_core.membership.directory import trusted_key_ids
-from agentworld_core.planning.topology import is_same_backup, settings_revision
+from agentworld_core.planning.topology import is_same_backup
 from agentworld_util.text import listing
 
 _CONDITIONS = {
@@ -215,7 +215,7 @@ def _is_bucket_checked(observed: ObservedWorld, problem: Problem) -> bool:
         report = observed.backup_reports.get(problem.node)
         return not is_same_bucket or (report is not None and (report.bucket_complete or "storage" not in report.roles))
     if not is_same_bucket:
-        revision = settings_revision(spec)
+        revision = observed.topology.settings_revision
         if any(is_same_backup(status.settings_revision, revision) for status in observed.statuses.values()):
             return True
     # Without nodes, only the end of the bucket is read, which shows neither of these.

@@ -21,6 +21,7 @@ from agentworld_core.ids import is_hash, is_key_id
 from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
 from agentworld_core.terminal import printable
+from agentworld_util.nested import value_at
 
 ISSUER_PENDING = "pending"
 """The value of ``issuer_problem`` until the node has tried to fetch the issuer's keys."""
@@ -88,7 +89,7 @@ def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
     def read(value: object) -> _T:
         present = {}
         for parents, readers in sections.items():
-            if isinstance(section := _value_at(value, *parents), dict):
+            if isinstance(section := value_at(value, *parents), dict):
                 for name, key, parse in readers:
                     if (item := section.get(key)) is not None:
                         present[name] = parse(item)
@@ -100,13 +101,6 @@ def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
 
 def _path_of(field: dataclasses.Field[Any]) -> str:
     return field.metadata["place"] or field.name
-
-
-def _value_at(value: object, *path: str) -> object:
-    """Return the value at a path in nested JSON objects, or None if there is none."""
-    for name in path:
-        value = value.get(name) if isinstance(value, dict) else None
-    return value
 
 
 def _items(value: object) -> list[Any]:
@@ -170,11 +164,11 @@ def _sentences(value: object) -> tuple[str, ...]:
 
 
 def _progress(value: object) -> ProgressVerdict | None:
-    state = _text(_value_at(value, "state"))
+    state = _text(value_at(value, "state"))
     if not _VERDICT_STATE.fullmatch(state):
         return None
     return ProgressVerdict(
-        state=state, message=_sentence(_value_at(value, "message")), stalled=_flag(_value_at(value, "stalled"))
+        state=state, message=_sentence(value_at(value, "message")), stalled=_flag(value_at(value, "stalled"))
     )
 
 

@@ -33,7 +33,8 @@ from agentworld_core.manifests.pod_template import FollowerTemplate, PodTemplate
 from agentworld_core.manifests.resources import World
 from agentworld_core.planning.topology import IMPLIED_LABEL, Topology
 from agentworld_operator.resources.given_metadata import GivenMetadata
-from agentworld_operator.resources.objects import Object, value_at
+from agentworld_operator.resources.objects import Object
+from agentworld_util.nested import value_at
 
 DEFAULTS_VARIABLE = "WORLD_DEFAULTS"
 

@@ -14,7 +14,8 @@ from typing import Any
 
 from agentworld_core.planning.topology import IMPLIED_LABEL
 from agentworld_operator.decoding import decode_json
-from agentworld_operator.resources.objects import MANAGER, Object, annotation, label, value_at
+from agentworld_operator.resources.objects import MANAGER, Object, annotation, label
+from agentworld_util.nested import value_at
 
 EDITABLE_FIELDS = {
     "Validator": ("weight", "roles", "identity", "suspend", "drain"),

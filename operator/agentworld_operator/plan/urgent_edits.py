@@ -11,7 +11,7 @@ from typing import Any
 
 from agentworld_core.manifests.access_spec import DEFAULT_ACCESS
 from agentworld_core.manifests.fields import as_manifest
-from agentworld_operator.resources.objects import value_at
+from agentworld_util.nested import value_at
 
 Spec = Mapping[str, Any]
 Edit = Callable[[Spec], Spec]

@@ -20,7 +20,6 @@ from agentworld_control.conditions import Condition, true
 from agentworld_control.observed import about_backup_of
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import World
-from agentworld_core.planning.topology import settings_revision
 from agentworld_operator.decoding import decode_json
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.observation import NodeObservation
@@ -144,7 +143,7 @@ async def recheck_bucket(scope: WorldScope, nodes: NodeObservation, *, acting: b
 
 def _describe_reported_worlds(scope: WorldScope, nodes: NodeObservation) -> str | None:
     """List the other worlds that the nodes have found in the bucket. Return None if no node has listed it."""
-    revision = settings_revision(scope.world.spec)
+    revision = scope.topology.settings_revision
     reports = [
         status.bucket_other_worlds
         for status in (about_backup_of(item, revision) for item in nodes.statuses.values())

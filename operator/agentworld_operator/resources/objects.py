@@ -108,13 +108,6 @@ def label(obj: Mapping[str, Any], key: str) -> str:
     return str((obj["metadata"].get("labels") or {}).get(key, ""))
 
 
-def value_at(value: Any, *path: str) -> Any:
-    """Return a nested field of a manifest, which may be invalid, or None if it is not set."""
-    for name in path:
-        value = value.get(name) if isinstance(value, Mapping) else None
-    return value
-
-
 def annotated_world_uid(obj: Mapping[str, Any]) -> str:
     """Return the UID of the World that an object was created for, according to the object's annotation.
 
