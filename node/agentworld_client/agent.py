@@ -21,7 +21,7 @@ from agentworld_client.access.projects import (
 from agentworld_client.connection.exactly_once import find_unknown_outcome
 from agentworld_client.connection.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
-from agentworld_client.events import Event, EventFilter
+from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient, find_key, keeping_order
 from agentworld_client.identity.agent_keys import SEED_VARIABLE
 from agentworld_client.identity.key_lookup import (
@@ -203,6 +203,7 @@ class ConnectedAgent:
         kind: str | Collection[str] = "*",
         follow: bool = True,
         agent: str | None = None,
+        to: HeightOrTime | None = None,
     ) -> AsyncIterator[Event]:
         """Yield the world's events in order from ``start``, a height or a time (default: the next block).
 
@@ -211,40 +212,43 @@ class ConnectedAgent:
         logs a warning if the gateway may lack blocks or the world lacks a name. The stream resumes automatically after
         a node restart.
 
+        With ``to``, it reads only the past, like ``agentworld.history.read_history``, by default from the first block.
+
         With the role Player, the agent must be registered, and gets only the events that it may see.
         """
-        wanted, (first, _) = build_filter(None if kind == "*" else kind, agent=agent), parse_bounds(start, None)
-        if isinstance(first, Moment):
-            first = max((await EventReader(self.client).find_heights(first, None, is_live=True)).start, 1)
+        wanted, (first, last) = build_filter(None if kind == "*" else kind, agent=agent), parse_bounds(start, to)
+        if last is not None:
+            first, follow = first or 1, False
+        if isinstance(first, Moment) or isinstance(last, Moment):
+            heights = await EventReader(self.client).find_heights(first, last, is_live=last is None)
+            first, last = max(heights.start, 1), None if last is None else heights.stop - 1
+        last = None if follow else await self._find_last_height(first, last)
         if self.client.is_player:
-            events = self._visible_events(first, wanted, follow=follow)
+            first = (await self.player.record())["height"] + 1 if first is None else first
+            blocks = visible_blocks(self.player, first, to=last, wanted=wanted)
         else:
-            to = None if follow else await self._find_last_height(first)
-            blocks = self.client.events(first, to=to, wanted=wanted)
-            events = (Event.from_json(event) async for block in blocks for event in block["events"])
+            blocks = self.client.events(first, to=last, wanted=wanted)
         names = set[str]()
-        async for event in events:
-            if not follow:
-                names.add(event.name)
-            yield event
+        async for block in blocks:
+            for event in map(Event.from_json, block["events"]):
+                if not follow:
+                    names.add(event.name)
+                yield event
         await EventReader(self.client).explain_unmatched(wanted, names)
 
-    async def _find_last_height(self, start: int | None) -> int:
-        end = await find_end(self.client)
-        if end.warning:
-            log_note(Note(end.warning))
-        warn_of_late_start(start, end.height)
-        return end.height
-
-    async def _visible_events(self, start: int | None, wanted: EventFilter, *, follow: bool) -> AsyncIterator[Event]:
-        """Yield the matching events that the rules show to this agent, by polling the player API."""
-        latest = (await self.player.record())["height"]
-        if not follow:
-            warn_of_late_start(start, latest)
-        first = latest + 1 if start is None else start
-        async for block in visible_blocks(self.player, first, to=None if follow else latest, wanted=wanted):
-            for event in block["events"]:
-                yield Event.from_json(event)
+    async def _find_last_height(self, start: int | None, to: int | None) -> int:
+        """Return the end of a range of past blocks, and log a warning if the range may be incomplete."""
+        if self.client.is_player:
+            latest: int = (await self.player.record())["height"]
+        else:
+            end = await find_end(self.client, enough=to)
+            latest = end.height
+            if end.warning and (to is None or to > latest):
+                log_note(Note(end.warning))
+        warn_of_late_start(start, latest)
+        if to is not None and to > latest:
+            log_note(Note(f"the latest height is {latest}, so the answer ends there"))
+        return latest if to is None else min(to, latest)
 
     async def inbox(self) -> AsyncIterator[Message]:
         """Yield the messages in this agent's mailbox, and then new ones as they arrive.

@@ -94,6 +94,9 @@ class TestReading:
         for agent, names in ((ada, ["bids.confirmed", "bids.placed"]), (bob, ["bids.placed"])):
             events = agent.events(ada.sealed.height, kind="bids.*", follow=False)
             assert [event.name async for event in events] == names
+            for to, expected in ((ada.sealed.height, names), (ada.sealed.height - 1, [])):
+                events = agent.events(ada.sealed.height, kind="bids.*", to=to)
+                assert [event.name async for event in events] == expected
 
     async def test_rows_are_paged_and_keys_survive_the_query_string(self, players):
         ada, bob = players

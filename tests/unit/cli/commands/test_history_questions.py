@@ -85,7 +85,8 @@ async def ask_every_reader(day, kind, **question):
         return lines(printed)
 
     async def stream():
-        events = me.events(question.get("start", 1), kind=kind, agent=question.get("agent"), follow=False)
+        bounds = {name: question.get(name) for name in ("agent", "to")}
+        events = me.events(question.get("start", 1), kind=kind, follow=False, **bounds)
         return [event async for event in events]
 
     readers = {
@@ -93,11 +94,10 @@ async def ask_every_reader(day, kind, **question):
         "World.table": lambda: asyncio.to_thread(world.table, kind, **question),
         "World.events": lambda: asyncio.to_thread(world.events, kind, **question, seen_by=None),
         "GatewayClient.table": lambda: me.client.table(kind, **question),
+        "ConnectedAgent.events": stream,
     }
     if kind != []:
         readers["agentworld events"] = print_rows
-    if "to" not in question:
-        readers["ConnectedAgent.events"] = stream
     answers = {}
     async with world.connect(agent="ada") as me:
         for name, read in readers.items():
@@ -230,6 +230,13 @@ async def test_every_reader_of_a_running_world_reports_a_start_beyond_the_next_b
             assert world.events(start=start) == await ada.client.table(start=start) == []
             assert [event async for event in ada.events(start, follow=False)] == []
     assert caplog.messages == [f"the latest height is {world.height}, which is before the range"] * 3
+
+
+async def test_an_agent_that_reads_to_a_height_does_not_wait_for_it(day, caplog):
+    world = day[0]
+    async with world.connect(agent="ada") as ada:
+        assert [event async for event in ada.events(to=99)] == world.events()
+    assert caplog.messages == [f"the latest height is {world.height}, so the answer ends there"]
 
 
 def test_rules_that_compute_names_get_a_hint_but_no_error(tmp_path, caplog):
