@@ -41,10 +41,12 @@ _DECODER = json.JSONDecoder(parse_int=_parse_integer)
 
 
 def _is_shallow(data: bytes) -> bool:
-    """Return whether all brackets are closed within ``MAX_DEPTH`` levels.
+    """Return True if no bracket is nested deeper than ``MAX_DEPTH`` levels.
 
     Every response passes through here, so this uses only operations on whole byte strings.
     """
+    if data.count(b"{") + data.count(b"[") <= MAX_DEPTH:
+        return True
     unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
     marks = unescaped.translate(_AS_SQUARE_BRACKETS, _NEITHER_BRACKET_NOR_QUOTE).replace(b'""', b"")
     brackets = b"".join(marks.split(b'"')[::2])

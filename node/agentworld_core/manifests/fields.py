@@ -255,9 +255,11 @@ def changed_fields(spec: object, baseline: object = None, path: str = "spec") ->
     for name, field in fields_of(type(spec)).items():
         value = getattr(spec, field.attribute)
         default = field.default if baseline is None else getattr(baseline, field.attribute)
+        if value == default:
+            continue
         if dataclasses.is_dataclass(value) and dataclasses.is_dataclass(default):
             changed |= changed_fields(value, default, f"{path}.{name}")
-        elif value != default:
+        else:
             changed[f"{path}.{name}"] = value
     return changed
 
