@@ -58,6 +58,8 @@ def read_history(
     and endpoint come from the AWS environment variables. ``token`` and ``ca_file`` are as for ``GatewayClient``.
 
     ``kind`` is one or several event names, as a collection or separated by commas, each of which may end with ``*``.
+    ``"*"`` selects all events, and None leaves out the bookkeeping, such as beats.
+
     ``agent`` selects the events that this agent has caused or is named in. ``table``, ``row`` and ``genesis_hash`` are
     the options of the command. ``start`` and ``to`` are inclusive. Each is a height, a date, a datetime, or a text such
     as ``"yesterday"``. A time without a zone is in this machine's zone, which a warning names.

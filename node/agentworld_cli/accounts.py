@@ -38,7 +38,7 @@ def read_names(arguments: Sequence[str] | None, file: Path | None) -> list[str]:
     """Return the distinct accounts and agent IDs in the arguments and the file."""
     names = [decode_argument(argument, field="ACCOUNT") for argument in arguments or ()]
     if file is not None:
-        names += decode_text(read_file(file, field="--file"), field="--file").split("\n")
+        names += _read_lines(file)
     names = [name.strip() for name in names if name.strip()]
     if (arguments or file) and not names:
         raise InvalidField("names no account", field="--file" if file else "ACCOUNT", remedy="list at least one")
@@ -48,6 +48,16 @@ def read_names(arguments: Sequence[str] | None, file: Path | None) -> list[str]:
             remedy = "give each ID separately, as u- and 32 lower-case hexadecimal digits"
             raise InvalidField("is not an agent ID", field="ID", value=name, remedy=remedy)
     return list(dict.fromkeys(names))
+
+
+def _read_lines(file: Path) -> list[str]:
+    """Return the lines of a list. Any text has an ID, so a row of a table or rich text would get a wrong one."""
+    lines = decode_text(read_file(file, field="--file"), field="--file").split("\n")
+    for number, line in enumerate(lines, 1):
+        if re.search(r"[,;\t]|{\\", line.strip()):
+            remedy = "save the file as plain text with one column, or give an account like this as an argument"
+            raise InvalidField(f"line {number} is not a single account", field="--file", remedy=remedy)
+    return lines
 
 
 def parse_issuer(option: str) -> str:

@@ -33,7 +33,7 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
         raise InvalidField("is protected by a passphrase", field=field, remedy=remedy) from None
     except (ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError):
         problem = "is not a readable private key: it is damaged, a public key, or in another format"
-        remedy = "use the private key in OpenSSH format, or as PKCS#8 in PEM, DER or base64"
+        remedy = "use OpenSSH format, or PKCS#8 as PEM, DER or base64. A seed of 32 bytes alone is not such a key"
         raise InvalidField(problem, field=field, remedy=remedy) from None
     if not isinstance(key, Ed25519PrivateKey):
         name = type(key).__name__.removesuffix("PrivateKey")

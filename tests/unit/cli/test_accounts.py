@@ -70,6 +70,15 @@ def test_a_mistake_is_not_converted_to_an_id(accounts):
     assert "names no account" in accounts(" ").stderr
 
 
+@pytest.mark.parametrize("line", [r"{\rtf1\ansi\ansicpg1252", "1001,Ada", "1001;Ada", "1001\tAda"])
+def test_a_table_or_rich_text_is_not_read_as_a_list_of_accounts(accounts, tmp_path, line):
+    (tmp_path / "entrants").write_text(f"\n{line}\n1002\n")
+    result = accounts("--file", str(tmp_path / "entrants"), "--issuer", PROGRAMS)
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "line 2 is not a single account" in result.stderr
+    assert accounts(line, "--issuer", PROGRAMS).exit_code == 0
+
+
 def test_an_account_is_converted_without_a_world():
     result = CliRunner().invoke(app, ["accounts", "1234", "--issuer", PEOPLE, "--id-claim", "sub", "-o", "json"])
     assert found(result) == (0, {"u-355b1b9c3c781cd2eef6300a18252307": "1234"})
