@@ -4058,6 +4058,22 @@ async function resolveToken(token) {
   throw new AccessDenied(message, { code: "unauthenticated", reason: "malformed_token" });
 }
 
+// node/agentworld_node/page/order.js
+var keyOrders = /* @__PURE__ */ new WeakMap();
+var isIntegerKey = (key) => /^\d+$/.test(key);
+function createOrderedObject(pairs) {
+  const object = Object.fromEntries(pairs);
+  if (pairs.some(([key]) => isIntegerKey(key))) keyOrders.set(object, pairs.map(([key]) => `${key}`));
+  return object;
+}
+function entries(dict) {
+  const order = keyOrders.get(dict);
+  if (!order) return Object.entries(dict);
+  const keys = /* @__PURE__ */ new Set([...order.filter((key) => Object.hasOwn(dict, key)), ...Object.keys(dict)]);
+  return Array.from(keys, (key) => [key, dict[key]]);
+}
+var withKeysInOrder = (value) => keyOrders.has(value) ? new Proxy(value, { ownKeys: () => entries(value).map(([key]) => key) }) : value;
+
 // node/agentworld_node/page/wire.js
 var hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 var unhex = (text) => Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));
@@ -4084,6 +4100,7 @@ function writeBytes(out, major, bytes) {
   for (const byte of bytes) out.push(byte);
 }
 var FLOAT_BYTE = 251;
+var TUPLE_TAG = 42837;
 function writeFloat(out, number, path) {
   if (!Number.isFinite(number)) throw new RangeError(`${path}: must be a finite number, not ${number}`);
   const view = new DataView(new ArrayBuffer(8));
@@ -4145,23 +4162,36 @@ function decode(bytes) {
       return typeof argument === "bigint" || argument === Number.MAX_SAFE_INTEGER ? -1n - BigInt(argument) : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
+    if (major === 6 && argument === TUPLE_TAG && bytes[offset] >> 5 === 4) return readValue();
     if (major === 6 || argument > bytes.length) throw new TypeError("unsupported CBOR value");
     if (major === 4) return Array.from({ length: argument }, readValue);
-    return Object.fromEntries(Array.from({ length: argument }, () => [readValue(), readValue()]));
+    return createOrderedObject(Array.from({ length: argument }, () => [readValue(), readValue()]));
   };
   const value = readValue();
   if (offset < bytes.length) throw new RangeError("trailing bytes after the CBOR value");
   return value;
 }
 var BIGINT_MARKER = `${Math.random()} `;
+var KEY_MARKER = `key ${BIGINT_MARKER}`;
+var JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[^\s"[\]{}:,]+/g;
+function markToken(token, string, colon) {
+  if (colon) return isIntegerKey(string.slice(1, -1)) ? `"${KEY_MARKER}${token.slice(1)}` : token;
+  return /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token;
+}
+function removeMarkers(_, value) {
+  if (typeof value === "string")
+    return value.startsWith(BIGINT_MARKER) ? BigInt(value.slice(BIGINT_MARKER.length)) : value;
+  if (value === null || typeof value !== "object" || Array.isArray(value)) return value;
+  if (!Object.keys(value).some((key) => key.startsWith(KEY_MARKER))) return value;
+  return createOrderedObject(Object.entries(value).map(([key, item]) => [key.replace(KEY_MARKER, ""), item]));
+}
 function fromJson(text) {
-  if (!/(^|[\s:,[-])(9|\d\d)\d{15}/.test(text)) return JSON.parse(text);
-  const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{}:,]+/g, (token) => /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token);
-  const revive = (_, value) => typeof value === "string" && value.startsWith(BIGINT_MARKER) ? BigInt(value.slice(BIGINT_MARKER.length)) : value;
-  return JSON.parse(marked, revive);
+  const needsMarkers = /(^|[\s:,[-])(9|\d\d)\d{15}/.test(text) || /"\d+"\s*:/.test(text);
+  return needsMarkers ? JSON.parse(text.replace(JSON_TOKEN, markToken), removeMarkers) : JSON.parse(text);
 }
 function toJson(value) {
-  const text = JSON.stringify(value, (_, item) => typeof item === "bigint" ? `${BIGINT_MARKER}${item}` : item);
+  const replace = (_, item) => typeof item === "bigint" ? `${BIGINT_MARKER}${item}` : withKeysInOrder(item);
+  const text = JSON.stringify(value, replace);
   return text.replace(new RegExp(`"${BIGINT_MARKER}(-?\\d+)"`, "g"), "$1");
 }
 var IV = [1779033703, 3144134277, 1013904242, 2773480762, 1359893119, 2600822924, 528734635, 1541459225];
@@ -4960,15 +4990,11 @@ function nullIfNotFound(error) {
   if (error.code === "not_found") return null;
   throw error;
 }
-function sortedRows({ rows: rows2 }) {
-  const sortable = Object.entries(rows2).map((entry) => ({ entry, bytes: hex(utf8.encode(entry[0])) }));
-  return sortable.sort((a, b) => a.bytes < b.bytes ? -1 : 1).map(({ entry }) => entry);
-}
 async function* readVisibleRows(agent, table, options) {
   let { prefix, after, signal } = options;
   for (let more = true; more; ) {
     const page = await readSigned(agent, "rows", { table, prefix, after, limit: ROW_PAGE_SIZE }, signal);
-    yield* sortedRows(page);
+    yield* entries(page.rows);
     ({ more, after } = page);
   }
 }
@@ -5275,6 +5301,7 @@ function parseMessage(name, list) {
 var hasFloat = (value) => Array.isArray(value) ? value.some(hasFloat) : typeof value === "number" && !Number.isSafeInteger(value);
 function decodeMessage(name, bytes) {
   const list = decode(bytes);
+  if (name === "receipts" || name === "receipt") return parseMessage(name, list);
   check(hex(encode(list)) === hex(bytes), `the data is not a valid ${name}: its encoding is not canonical`);
   check(!hasFloat(list), `the data is not a valid ${name}: it contains a float`);
   return parseMessage(name, list);
@@ -6252,6 +6279,7 @@ export {
   decode,
   description,
   encode,
+  entries,
   follow,
   fromJson,
   get,

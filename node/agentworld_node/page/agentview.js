@@ -3,6 +3,7 @@
 import { toJson } from "./client.js";
 import { el, keepingFocus, scrollBox } from "./dom.js";
 import { isInstant } from "./instants.js";
+import { entries } from "./order.js";
 import { tableMarks } from "./privacy.js";
 import { inSession } from "./session.js";
 import { cellContent, rowTable } from "./tables.js";
@@ -28,7 +29,7 @@ function renderValue(value, name) {
   if (!isCollection(value)) return isInstant(value, name) ? cellContent(value, name) : formatValue(value, name);
   const items = Object.values(value);
   if (items.every(isRecord) || (Array.isArray(value) && items.every(isCollection)))
-    return scrollBox(name, rowTable(Object.entries(value), { name, isNamed: isRecord(value) }));
+    return scrollBox(name, rowTable(entries(value), { name, isNamed: isRecord(value) }));
   if (isRecord(value)) return renderFields(value, name);
   // A list of names takes one line, but each line of a log needs its own.
   const isShort = (item) => !isCollection(item) && String(item).length <= MAX_LIST_ITEM_LENGTH;
@@ -45,15 +46,14 @@ function widthOf(name, content) {
   return length <= DOUBLE_LENGTH ? "double" : "long";
 }
 
-/** Render each field of a record as a tile. The tiles that take a whole line come last. */
+/** Render each field of a record as a tile, in the order of the rule. */
 function renderFields(record, parentName) {
-  const tiles = Object.entries(record).map(([name, value]) => {
+  const tiles = entries(record).map(([name, value]) => {
     const content = renderValue(value, `${parentName} ${name}`.trim());
     const definition = el("dd", { className: content === "none" ? "soft" : "" }, content);
     return el("div", { className: widthOf(name, content) }, el("dt", {}, name), definition);
   });
-  const longLast = ({ className }) => (className === "long" ? 1 : 0);
-  return el("dl", { className: "tiles" }, ...tiles.sort((a, b) => longLast(a) - longLast(b)));
+  return el("dl", { className: "tiles" }, ...tiles);
 }
 
 /** Show the response of /v1/player/view in `box`. An unchanged view is not rebuilt, so that selected text stays. */

@@ -1,5 +1,6 @@
 // Structural diffs of values and of scenes. This module also runs in Node.js.
 
+import { entries as entriesInOrder } from "./order.js";
 import { encode, hex } from "./wire.js";
 import { decodeModuleState, formatValue, isCollection, isInlineValue } from "./world.js";
 
@@ -10,7 +11,7 @@ import { decodeModuleState, formatValue, isCollection, isInlineValue } from "./w
  * reported as a change. Otherwise items are named by their position, from 1.
  */
 export function namedParts(value) {
-  if (!Array.isArray(value)) return new Map(Object.entries(value));
+  if (!Array.isArray(value)) return new Map(entriesInOrder(value));
   const rows = value.filter((row) => Array.isArray(row) && row.length > 1);
   const named = new Map(rows.map(([first, ...row]) => [formatValue(first), row.length > 1 ? row : row[0]]));
   return named.size === value.length ? named : new Map(value.map((item, index) => [`${index + 1}`, item]));
@@ -18,18 +19,32 @@ export function namedParts(value) {
 
 const canonicalHex = (value) => (value === undefined ? "" : hex(encode(value)));
 
-/** Return the differences between two values as a list of [path, before, after]. A missing side is undefined. */
+/**
+ * Return the differences between two values as a list of [path, before, after]. A missing side is undefined.
+ *
+ * If the keys that two dictionaries share have changed their order, both lists of them follow as "(order of keys)".
+ */
 export function diffValues(before, after, path = []) {
   if (before === after) return [];
   if (isInlineValue(before) || isInlineValue(after) || Array.isArray(before) !== Array.isArray(after))
     return canonicalHex(before) === canonicalHex(after) ? [] : [[path, before, after]];
   const [oldParts, newParts] = [namedParts(before), namedParts(after)];
   const names = [...new Set([...oldParts.keys(), ...newParts.keys()])];
-  return names.flatMap((name) => diffValues(oldParts.get(name), newParts.get(name), [...path, name]));
+  const changes = names.flatMap((name) => diffValues(oldParts.get(name), newParts.get(name), [...path, name]));
+  if (Array.isArray(before)) return changes;
+  const oldOrder = [...oldParts.keys()].filter((name) => newParts.has(name));
+  const newOrder = [...newParts.keys()].filter((name) => oldParts.has(name));
+  const isReordered = oldOrder.some((name, index) => name !== newOrder[index]);
+  return isReordered ? [...changes, [[...path, "(order of keys)"], oldOrder, newOrder]] : changes;
 }
 
-const agentSummary = ({ agents, resources }, id) =>
-  agents.has(id) ? { position: agents.get(id), ...(resources.has(id) && { resources: resources.get(id) }) } : undefined;
+function agentSummary({ agents, resources }, id) {
+  if (!agents.has(id)) return undefined;
+  // A scene lists balances in the order in which it has learned of them, which is no property of the world.
+  const balances = resources.has(id) && Object.entries(resources.get(id)).sort(([a], [b]) => (a < b ? -1 : 1));
+  return { position: agents.get(id), ...(balances && { resources: Object.fromEntries(balances) }) };
+}
+
 const objectSummary = (scene, id) => {
   const { data, owner } = scene.objects.get(id) ?? {};
   return owner && { owner, ...(isCollection(data) && !Array.isArray(data) ? data : { data }) };

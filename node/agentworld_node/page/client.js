@@ -27,6 +27,7 @@ import { contentId, decode, encode, unhex, utf8 } from "./wire.js";
 
 export { AccessDenied, ActionNotTaken, GatewayError, inWords, OutcomeUnknown } from "./errors.js";
 export { makeKey, readKey } from "./keys.js";
+export { entries } from "./order.js";
 export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.js";
 
 const STREAM_IDLE_TIMEOUT_MS = 60_000; // an event stream that is silent for this long is reconnected

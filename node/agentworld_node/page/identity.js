@@ -3,7 +3,8 @@
 import { downloadKeyFile, Player, readKeyFile } from "./acting.js";
 import { makeExtractableKey } from "./keys.js";
 import { isSameAgent } from "./keystore.js";
-import { readRecord, readSigned, sortedRows } from "./player.js";
+import { entries } from "./order.js";
+import { readRecord, readSigned } from "./player.js";
 import { credentials, inSession } from "./session.js";
 import { notify, scheduleDraw, view } from "./view.js";
 import { CannotSign } from "./wire.js";
@@ -44,7 +45,7 @@ export class RestrictedPlayer extends Player {
 
   async fetchMail(person) {
     const page = await readAs(person, "rows", { table: "mail", limit: MAX_MAIL });
-    return sortedRows(page).map(([key, value]) => ({ key: `mail/${person.id}/${key}`, value }));
+    return entries(page.rows).map(([key, value]) => ({ key: `mail/${person.id}/${key}`, value }));
   }
 }
 

@@ -4,6 +4,7 @@
 // Node.js. `Agent` exposes its functions as methods.
 
 import { GatewayError } from "./errors.js";
+import { entries } from "./order.js";
 import { PATIENCE_MS, sleep } from "./retries.js";
 import { readJson, request } from "./transport.js";
 import { encode, hex, requireEd25519, utf8 } from "./wire.js";
@@ -123,19 +124,12 @@ export function nullIfNotFound(error) {
   throw error;
 }
 
-/** Return the rows of a page as [key, row], in the gateway's order. */
-export function sortedRows({ rows }) {
-  // JavaScript moves keys that look like integers to the front of an object, and compares text by UTF-16 code units.
-  const sortable = Object.entries(rows).map((entry) => ({ entry, bytes: hex(utf8.encode(entry[0])) }));
-  return sortable.sort((a, b) => (a.bytes < b.bytes ? -1 : 1)).map(({ entry }) => entry);
-}
-
 /** Yield the rows of a table that an agent may see, page by page. */
 export async function* readVisibleRows(agent, table, options) {
   let { prefix, after, signal } = options;
   for (let more = true; more; ) {
     const page = await readSigned(agent, "rows", { table, prefix, after, limit: ROW_PAGE_SIZE }, signal);
-    yield* sortedRows(page);
+    yield* entries(page.rows);
     ({ more, after } = page);
   }
 }

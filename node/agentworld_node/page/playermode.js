@@ -9,7 +9,8 @@ import { toJson } from "./client.js";
 import { createInstant, isCountingDown, setClock, setClockStopped } from "./clock.js";
 import { $, el, keepingFocus, scrollBox, syncChildren } from "./dom.js";
 import { BoundPlayer, readAs, RestrictedPlayer } from "./identity.js";
-import { nullIfNotFound, sortedRows } from "./player.js";
+import { entries as entriesInOrder } from "./order.js";
+import { nullIfNotFound } from "./player.js";
 import { readMail, refreshPeople } from "./playing.js";
 import { isPrivateTable } from "./privacy.js";
 import { sleep } from "./retries.js";
@@ -157,7 +158,8 @@ async function fetchMapEntries(person, { position, others, tables }, signal) {
     return { key: table === "objects" ? `object/${key}` : `row/${splitTableName(table).join("/")}/${key}`, value };
   };
   const fetchTable = async (table) =>
-    sortedRows(await readAs(person, "rows", { table, limit: MAX_MAP_ROWS }, signal)).map((row) => toEntry(table, row));
+    entriesInOrder((await readAs(person, "rows", { table, limit: MAX_MAP_ROWS }, signal)).rows)
+      .map((row) => toEntry(table, row));
   const drawn = tables.filter((name) => ["agents", "objects"].includes(name) || splitTableName(name)[1] === "map");
   return [
     ...(await Promise.all(drawn.slice(0, MAX_MAP_TABLES).map(fetchTable))).flat(),
@@ -192,7 +194,7 @@ function createTable(name, open) {
     for (let pages = 0; page.more && pages < size / TABLE_PAGE_ROWS; pages++) {
       const query = { table: name, prefix: prefixInput.value, after: page.after, limit: TABLE_PAGE_ROWS };
       page = await readAs(person, "rows", query, signal);
-      rows.push(...sortedRows(page));
+      rows.push(...entriesInOrder(page.rows));
     }
     const renderKey = toJson([rows, page.more]);
     if (ownLoad !== latestLoad || renderKey === box.renderKey) return;

@@ -94,9 +94,15 @@ function parseMessage(name, list) {
 const hasFloat = (value) =>
   Array.isArray(value) ? value.some(hasFloat) : typeof value === "number" && !Number.isSafeInteger(value);
 
-/** Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message. */
+/**
+ * Decode the wire message `name`. Throws if `bytes` are not the canonical encoding of such a message.
+ *
+ * The results in receipts cannot be encoded again: they have the order of a rule's dicts, and floats such as 1.0. The
+ * caller must compare the hash of those bytes with the block's `receipts_root` instead.
+ */
 export function decodeMessage(name, bytes) {
   const list = decode(bytes);
+  if (name === "receipts" || name === "receipt") return parseMessage(name, list);
   check(hex(encode(list)) === hex(bytes), `the data is not a valid ${name}: its encoding is not canonical`);
   check(!hasFloat(list), `the data is not a valid ${name}: it contains a float`);
   return parseMessage(name, list);

@@ -3,6 +3,7 @@
 import { createInstant } from "./clock.js";
 import { el, keyValueTable, tableCell } from "./dom.js";
 import { isInstant } from "./instants.js";
+import { entries } from "./order.js";
 import { formatNumber, formatValue, isCollection, isInlineValue, isQuantity } from "./world.js";
 
 const [NAME, VALUE] = [Symbol("name"), Symbol("value")];
@@ -17,12 +18,12 @@ export function stateTables(state, maxRows, key, onShowAll) {
   const line = (...path) => ({ key, path });
   if (isInlineValue(state)) return [el("p", {}, cellContent(state, key, line()))];
   const title = (name) => (Array.isArray(state) ? `Item ${Number(name) + 1}` : name);
-  const parts = Object.entries(state);
+  const parts = entries(state);
   const inlineRows = parts
     .filter(([, value]) => isInlineValue(value))
     .map(([name, value]) => [title(name), cellContent(value, name, line(name))]);
   const lists = parts.filter(([, value]) => !isInlineValue(value)).flatMap(([name, value]) => {
-    const rows = Object.entries(value);
+    const rows = entries(value);
     const textContent = `Show all ${formatNumber(rows.length)}`;
     const showAllButton = el("button", { className: "plain mark", textContent, onclick: onShowAll });
     const table = rowTable(rows.slice(0, maxRows), {
@@ -55,18 +56,18 @@ export function cellContent(value, name, line) {
  * `order` of {column, isDescending, sort}, a click on a column's name calls `sort`. Each of the `statistics` is the
  * label of a last row, and a function that may return [number, line] for a column.
  */
-export function rowTable(entries, { name = "", isNamed = true, select, line = () => null, order, statistics = [] }) {
+export function rowTable(keyedRows, { name = "", isNamed = true, select, line = () => null, order, statistics = [] }) {
   const link = (text, onClick) => el("button", { className: "plain", textContent: text, onclick: () => onClick(text) });
-  const rows = entries.map(
+  const rows = keyedRows.map(
     ([key, row]) =>
       new Map([
         ...(isNamed ? [[NAME, select ? link(key, select) : key]] : []),
-        ...(isCollection(row) ? Object.entries(row) : [[VALUE, row]]),
+        ...(isCollection(row) ? entries(row) : [[VALUE, row]]),
       ]),
   );
   const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))];
   const pathOf = (column) => (column === VALUE ? [] : [column]);
-  const hasHeader = entries.some(([, row]) => isCollection(row) && !Array.isArray(row));
+  const hasHeader = keyedRows.some(([, row]) => isCollection(row) && !Array.isArray(row));
   const createHeader = (column) => {
     if (typeof column !== "string") return el("td");
     const className = rows.some((row) => isQuantity(row.get(column), column)) ? "number" : "";
@@ -80,7 +81,7 @@ export function rowTable(entries, { name = "", isNamed = true, select, line = ()
     return cellContent(row.get(column), [name, ...path].join(" "), line(...path));
   };
   const bodyRows = rows.map((row, index) => el("tr", {}, ...columns.map((column) =>
-    withTooltip(tableCell(row.has(column) ? content(row, column, entries[index][0]) : "")))));
+    withTooltip(tableCell(row.has(column) ? content(row, column, keyedRows[index][0]) : "")))));
   const statisticRows = statistics.flatMap(([label, compute]) => {
     const results = columns.slice(1).map((column) => compute(...pathOf(column)));
     const cells = results.map((result) => tableCell(result ? cellContent(result[0], "", result[1]) : ""));

@@ -2,6 +2,8 @@
 //
 // The formats are specified in docs/reference/wire-format.md. This module runs in browsers and in Node.js.
 
+import { createOrderedObject, isIntegerKey, withKeysInOrder } from "./order.js";
+
 /** @type {(bytes: Uint8Array) => string} */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 /** @type {(text: string) => Uint8Array} */
@@ -10,7 +12,7 @@ export const utf8 = new TextEncoder();
 const utf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Return the canonical CBOR encoding of a value.
+ * Return the canonical CBOR encoding of a value, with sorted keys, as an action's payload needs it.
  *
  * The value may be null, a boolean, a number, a BigInt, a string, a Uint8Array, an array, or an object with string keys.
  * A number is encoded as an integer if it is a safe integer, and otherwise as a float. Throws for any other value, for
@@ -44,6 +46,7 @@ function writeBytes(out, major, bytes) {
 }
 
 const FLOAT_BYTE = 0xfb;
+const TUPLE_TAG = 42837;
 
 function writeFloat(out, number, path) {
   if (!Number.isFinite(number)) throw new RangeError(`${path}: must be a finite number, not ${number}`);
@@ -88,7 +91,8 @@ function writeValue(out, value, path) {
 /**
  * Decode one CBOR value. Integers beyond 2^53 become BigInt. The float 1.0 and the integer 1 both become the number 1.
  *
- * Throws if the input is truncated, has trailing bytes, or uses tags, indefinite lengths or an invalid float.
+ * A tuple becomes an array, and `entries` returns a map in its order. To hash a value, use the bytes that it came in.
+ * Throws if the input is truncated, has trailing bytes, or uses another tag, indefinite lengths or an invalid float.
  * @param {Uint8Array} bytes
  * @returns {any}
  */
@@ -119,9 +123,10 @@ export function decode(bytes) {
         : -1 - argument;
     if (major === 2) return readBytes(argument).slice();
     if (major === 3) return utf8Decoder.decode(readBytes(argument));
+    if (major === 6 && argument === TUPLE_TAG && bytes[offset] >> 5 === 4) return readValue();
     if (major === 6 || argument > bytes.length) throw new TypeError("unsupported CBOR value");
     if (major === 4) return Array.from({ length: argument }, readValue);
-    return Object.fromEntries(Array.from({ length: argument }, () => [readValue(), readValue()]));
+    return createOrderedObject(Array.from({ length: argument }, () => [readValue(), readValue()]));
   };
   const value = readValue();
   if (offset < bytes.length) throw new RangeError("trailing bytes after the CBOR value");
@@ -131,30 +136,45 @@ export function decode(bytes) {
 // JSON.parse and JSON.stringify cannot handle BigInt, so large integers pass through them as strings with this prefix.
 // The prefix is random, so that a string from another source is not mistaken for such an integer.
 const BIGINT_MARKER = `${Math.random()} `;
+// A key that looks like an integer passes through JSON.parse with this prefix, so that it keeps its position.
+const KEY_MARKER = `key ${BIGINT_MARKER}`;
+const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[^\s"[\]{}:,]+/g;
+
+/** Add the marker to a token of JSON if it is a large integer, or a key that looks like an integer. */
+function markToken(token, string, colon) {
+  if (colon) return isIntegerKey(string.slice(1, -1)) ? `"${KEY_MARKER}${token.slice(1)}` : token;
+  return /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token;
+}
+
+function removeMarkers(_, value) {
+  if (typeof value === "string")
+    return value.startsWith(BIGINT_MARKER) ? BigInt(value.slice(BIGINT_MARKER.length)) : value;
+  if (value === null || typeof value !== "object" || Array.isArray(value)) return value;
+  if (!Object.keys(value).some((key) => key.startsWith(KEY_MARKER))) return value;
+  return createOrderedObject(Object.entries(value).map(([key, item]) => [key.replace(KEY_MARKER, ""), item]));
+}
 
 /**
- * Parse JSON without losing precision. Integers beyond 2^53 become BigInt, as in `decode`.
+ * Parse JSON without losing precision or order. As in `decode`, integers beyond 2^53 become BigInt, and `entries`
+ * returns an object in its order.
  * @param {string} text
  * @returns {any}
  */
 export function fromJson(text) {
-  // Fast path for text without large integers. Nonces are common and have 16 digits, so the pattern lets 16-digit
-  // numbers pass unless they start with 9: all others are below 2^53.
-  if (!/(^|[\s:,[-])(9|\d\d)\d{15}/.test(text)) return JSON.parse(text);
-  const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{}:,]+/g, (token) =>
-    /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${BIGINT_MARKER}${token}"` : token);
-  const revive = (_, value) =>
-    typeof value === "string" && value.startsWith(BIGINT_MARKER) ? BigInt(value.slice(BIGINT_MARKER.length)) : value;
-  return JSON.parse(marked, revive);
+  // Most text needs no markers. Nonces are common and have 16 digits, so the pattern lets 16-digit numbers pass unless
+  // they start with 9: all others are below 2^53.
+  const needsMarkers = /(^|[\s:,[-])(9|\d\d)\d{15}/.test(text) || /"\d+"\s*:/.test(text);
+  return needsMarkers ? JSON.parse(text.replace(JSON_TOKEN, markToken), removeMarkers) : JSON.parse(text);
 }
 
 /**
- * Serialize a value as JSON. Unlike `JSON.stringify`, this accepts BigInt and writes it as a number.
+ * Serialize a value as JSON. Unlike `JSON.stringify`, this writes BigInt as a number, and keys as `entries` does.
  * @param {any} value
  * @returns {string}
  */
 export function toJson(value) {
-  const text = JSON.stringify(value, (_, item) => (typeof item === "bigint" ? `${BIGINT_MARKER}${item}` : item));
+  const replace = (_, item) => (typeof item === "bigint" ? `${BIGINT_MARKER}${item}` : withKeysInOrder(item));
+  const text = JSON.stringify(value, replace);
   return text.replace(new RegExp(`"${BIGINT_MARKER}(-?\\d+)"`, "g"), "$1");
 }
 

@@ -483,3 +483,36 @@ assert.equal(splitTokenLink("https://host/#token=shared.token.").token, "shared.
   assert.deepEqual([covered, sampled[0], sampled.at(-1) > 0.95 * HEIGHT], [sampled.length, 1, true]);
   assert.equal((await sample(createGateway(rarely, rarely, 50_001)))[0], 50_000);
 }
+
+// A rule's dict keeps its order through CBOR and JSON, although JavaScript sorts keys that look like integers.
+{
+  const { entries } = await read("order");
+  const keysOf = (value) => entries(value).map(([key]) => key);
+  const text = '{"price":{"10":[3,4],"2":1152921504606846977,"best":"\\"1\\":"},"__proto__":1,"0":[{"b":0,"7":0}]}';
+  const parsed = fromJson(text);
+  assert.deepEqual([keysOf(parsed), keysOf(parsed.price)], [["price", "__proto__", "0"], ["10", "2", "best"]]);
+  assert.equal(toJson(parsed), text);
+  assert.deepEqual(structuredClone(parsed.price), { 2: 2n ** 60n + 1n, 10: [3, 4], best: '"1":' });
+  assert.deepEqual(keysOf(fromJson('{ "b" : 0 , "1"\n: 0 }')), ["b", "1"]);
+
+  const book = decode(unhex("a3623130d9a755820304613201616100")); // {"10": (3, 4), "2": 1, "a": 0}
+  assert.deepEqual(entries(book), [["10", [3, 4]], ["2", 1], ["a", 0]]);
+  assert.equal(formatValue(book), "10 3, 4, 2 1, a 0");
+  assert.equal(hex(encode(book)), "a3613201616100623130820304"); // as the payload of an action
+  for (const wrong of ["d9a75501", "d9a755a0", "d9a755", "d9a75680", "d9a755d9a75580"])
+    assert.throws(() => decode(unhex(wrong)), wrong);
+  delete book[2];
+  book[1] = 0;
+  assert.equal(toJson(book), '{"10":[3,4],"a":0,"1":0}');
+
+  // A change of the order alone is a change, but a new key in the middle is only that.
+  const diffJson = (before, after) => diffValues(fromJson(before), fromJson(after));
+  assert.deepEqual(diffJson('{"q":{"1":0,"2":0}}', '{"q":{"2":0,"1":0}}'), [[["q", "(order of keys)"], ["1", "2"], ["2", "1"]]]);
+  assert.deepEqual(diffJson('{"b":0,"a":0}', '{"b":0,"c":1,"a":0}'), [[["c"], undefined, 1]]);
+
+  // Receipts are verified by their hash, so a result may have any order, and a float that is a whole number.
+  const receipt = [15, "a".repeat(64), 1, 0, true, "", "", 1, 0, null];
+  const result = "a26162fb3ff0000000000000616100"; // {"b": 1.0, "a": 0}
+  const { receipts } = decodeMessage("receipts", unhex(hex(encode([17, [receipt]])).slice(0, -2) + result));
+  assert.deepEqual(entries(receipts[0].results), [["b", 1], ["a", 0]]);
+}
