@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from agentworld_core.codec import DEFAULT_LIMIT, encode, encode_value
-from agentworld_core.codec_plans import MAX_DEPTH
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
 from agentworld_core.signing import signed_bytes
+from agentworld_core.values import MAX_DEPTH
 from agentworld_core.world.actions import action_id_of, envelope_id
 from reference.markdown import table
 from wirespec.files import ROOT

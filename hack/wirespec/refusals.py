@@ -12,10 +12,10 @@ from typing import Any
 import cbor2
 
 from agentworld_core.codec import decode, decode_value, encode
-from agentworld_core.codec_plans import MAX_DEPTH
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope, Vote, WorldEvent
 from agentworld_core.signing import signed_bytes, verify_bytes
+from agentworld_core.values import MAX_DEPTH
 from wirespec.samples import SmallWorld, signer, worked_action
 
 # The description and hex encoding of each CBOR input that is malformed, non-canonical or outside the supported subset.

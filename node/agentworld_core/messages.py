@@ -39,6 +39,7 @@ from agentworld_core.codec import (
     text_up_to,
 )
 from agentworld_core.errors import InvalidField, MalformedEncoding
+from agentworld_core.values import EVENT_PAYLOAD, ITEMS_AS_GIVEN
 
 __all__ = [
     "ActionEnvelope",
@@ -278,7 +279,7 @@ class WorldEvent:
     tick: U64  #: tick of the event's block
     caused_by: HashOrEmpty  #: id of the action; empty if the block itself caused the event
     kind: Kind
-    payload: UserData  #: see [events](events.md#events)
+    payload: Annotated[UserData, EVENT_PAYLOAD]  #: see [events](events.md#events)
 
 
 @message(15, "receipt")
@@ -293,7 +294,8 @@ class Receipt:
     message: LongText  #: human-readable reason for the refusal
     first_event_id: U64  #: id of the first event that the action caused
     event_count: U64  #: number of events that the action caused
-    results: Annotated[UserData, APPENDED] = None  #: map from module id to the module's result; null if there is none
+    #: map from module id to the module's result; null if there is none
+    results: Annotated[UserData, ITEMS_AS_GIVEN, APPENDED] = None
 
 
 @message(16, "events")

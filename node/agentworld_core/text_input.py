@@ -13,8 +13,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 
-from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
+from agentworld_core.values import is_unicode
 
 FloatParser = Callable[[str], Any]
 _MAX_EXCERPT_LENGTH = 40

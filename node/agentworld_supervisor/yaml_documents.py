@@ -12,9 +12,9 @@ from typing import Any
 
 import yaml
 
-from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text, format_position, parse_json_stream
+from agentworld_core.values import is_unicode
 
 # The limit on the number of values after aliases are expanded, which guards against "billion laughs" documents.
 MAX_VALUES = 1_000_000

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from typing import BinaryIO
 
-from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
+from agentworld_core.values import is_unicode
 
 STANDARD_INPUT = Path("-")
 MAX_BYTES = 256 * 1024 * 1024

@@ -13,7 +13,7 @@ import cbor2
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_core import codec_plans
+from agentworld_core import values
 from agentworld_core.codec import (
     APPENDED,
     U64,
@@ -26,10 +26,11 @@ from agentworld_core.codec import (
     encode_with,
     schema_table,
 )
-from agentworld_core.codec_plans import MAX_DEPTH, Refused, checked_value, fast_value, message_of, plain_of, plan_of
+from agentworld_core.codec_plans import message_of, plain_of, plan_of
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Actions, BlockBundle, Directory, WorldEvent
 from agentworld_core.signing import signed_bytes, unsigned
+from agentworld_core.values import MAX_DEPTH, Refused, checked_value, fast_value
 from tests.unit.core.ledger.chains import Chain, make_genesis, make_head
 from tests.unit.core.test_codec import action
 from tests.unit.core.world.agents import register
@@ -39,10 +40,10 @@ KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "1
 
 def test_key_order_cache_is_bounded_and_holds_only_small_key_sets(monkeypatch: pytest.MonkeyPatch) -> None:
     remembered: dict[tuple[str, ...], tuple[str, ...]] = {}
-    monkeypatch.setattr(codec_plans, "_key_orders", remembered)
+    monkeypatch.setattr(values, "_key_orders", remembered)
     for number in range(3000):
         fast_value({f"key-{number:05}": 1, "a": 2})
-        assert 0 < len(remembered) <= codec_plans._MAX_CACHE_ENTRIES
+        assert 0 < len(remembered) <= values._MAX_CACHE_ENTRIES
     remembered.clear()
     for value in ({"x" * 256: 1, "a": 2}, {f"k{number}": 1 for number in range(9)}, {"é": 1}):
         assert list(fast_value(value)) == list(checked_value(value, "value"))

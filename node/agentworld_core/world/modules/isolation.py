@@ -14,7 +14,7 @@ The rules of an action are never isolated, because they accept or refuse it toge
 
 from __future__ import annotations
 
-from agentworld_core.codec import decode_value
+from agentworld_core.codec import decode_sorted
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_NOTES, ModuleFailed
@@ -31,7 +31,7 @@ BLOCK_LIMIT_CODES = ("call_rate_exceeded", "step_limit_exceeded")
 def parse_rule_names(module: ModuleManifest, data: bytes) -> list[str]:
     """Return the names of the rules that a module has listed. Raises ModuleFailed if the list is invalid."""
     try:
-        output = expect_map(decode_value(data, limit=module.limits.max_output_bytes), "output", required=("rules",))
+        output = expect_map(decode_sorted(data, limit=module.limits.max_output_bytes), "output", required=("rules",))
         names = expect_list(output["rules"], "rules", maximum=MAX_ISOLATED_RULES)
         return [expect_text(name, "rules", maximum=MAX_NOTES) for name in names]
     except (InvalidField, MalformedEncoding) as error:

@@ -29,7 +29,7 @@ from agentworld_core.world.modules.parsing import (
 )
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
-from agentworld_core.world.state import FLOATS, MAX_PROTOCOL_VERSION, ROWS
+from agentworld_core.world.state import FLOATS, MAX_PROTOCOL_VERSION, ORDERED_VALUES, ROWS
 
 INTERFACE_VERSION = "wasm-1"
 REDUCER = "reducer"
@@ -97,6 +97,11 @@ FLOATS_EXPORT = "accepts_floats"
 
 Modules from before protocol version 5 were promised an input without floats, and would misread one.
 """
+ORDER_EXPORT = "keeps_order"
+"""The export with which a module declares that it can decode tuples, and maps in any order. It is never called.
+
+Modules from before protocol version 8 were promised sorted maps, and would take an unsorted row for a changed one.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +146,10 @@ class ModuleManifest:
     def has_floats(self, rules: int) -> bool:
         """Return whether the module receives floats in a world with this protocol version."""
         return rules >= FLOATS and FLOATS_EXPORT in self.exports
+
+    def keeps_order(self, rules: int) -> bool:
+        """Return whether the module's maps keep their order, and its tuples their type, in this protocol version."""
+        return rules >= ORDERED_VALUES and ORDER_EXPORT in self.exports
 
 
 def parse_manifest(value: Value, field: str = "manifest", *, rules: int = MAX_PROTOCOL_VERSION) -> ModuleManifest:

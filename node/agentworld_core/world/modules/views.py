@@ -14,7 +14,7 @@ from agentworld_core.world.modules.loading import load_and_call
 from agentworld_core.world.modules.manifest import POST_EVENT, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox
-from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.modules.state_reader import reader_for
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import INSTRUMENTED_CODE, StateDraft, read_meta, read_rules
 from agentworld_core.world.tree import Tree
@@ -51,13 +51,14 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
             state=b"" if record is None else record.state,
             seed=b"",
             floats=module.has_floats(rules),
+            ordered=module.keeps_order(rules),
         ),
         limits=CallLimits(
             fuel=fuel if is_large(fuel, rules) else min(fuel, MAX_VIEW_FUEL),
             memory_bytes=module.limits.max_mem_bytes,
             output_bytes=MAX_VIEW_BYTES,
         ),
-        world=StateReader(StateDraft(tree)),
+        world=reader_for(module, StateDraft(tree)),
         instrumented=rules >= INSTRUMENTED_CODE,
     )
     return _parse_result(load_and_call(tree, sandbox, module, call).output)
