@@ -157,9 +157,9 @@ def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
             for call in calls:
                 with contextlib.suppress(RuntimeError, CallFailed):
                     sandbox.call(call)
-        for table in (world, failing):
-            table.asked.clear()
-        failing.error.__traceback__ = None
+            for table in (world, failing):
+                table.asked.clear()
+            failing.error.__traceback__ = None  # it would keep the frames of every call, 80 kB for each
         gc.collect()
         return [sys.getrefcount(one) for one in (world, failing, failing.error, *calls, calls[0].input)]
 
