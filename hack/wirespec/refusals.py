@@ -11,7 +11,7 @@ from typing import Any
 
 import cbor2
 
-from agentworld_core.codec import decode, decode_value, encode
+from agentworld_core.codec import decode, decode_sorted, decode_value, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope, Vote, WorldEvent
 from agentworld_core.signing import signed_bytes, verify_bytes
@@ -57,6 +57,7 @@ _INVALID_VALUES = (
     ("a tag of a regular expression", "d8236161"),
     ("a tag of a shared value", "d81c80"),
     ("an unassigned tag", "d9fffe00"),
+    ("a tuple", "d9a75580"),
     ("a map with a key twice", "a2616101616102"),
     ("a map whose keys are not sorted", "a2616201616102"),
     ("a map whose longer key comes first", "a262616101616202"),
@@ -71,6 +72,15 @@ _INVALID_VALUES = (
     ("a list in a list, one deeper than allowed", "81" * (MAX_DEPTH + 1) + "01"),
     ("a thousand lists in each other", "81" * 1000 + "01"),
 )
+_INVALID_RULE_VALUES = (
+    ("a map with a key twice", "a2616201616202"),
+    ("the tag of a tuple on a number", "d9a75501"),
+    ("the tag of a tuple twice", "d9a755d9a75580"),
+    ("the tag of a tuple in more bytes than needed", "da0000a75580"),
+    ("a map with a tuple as key", "a1d9a7558001"),
+    ("another tag", "d9a75680"),
+    ("a tuple in a tuple, one deeper than allowed", "d9a75581" * (MAX_DEPTH + 1) + "01"),
+)
 
 
 def refusal_vectors(world: SmallWorld) -> Iterator[dict[str, Any]]:
@@ -80,6 +90,8 @@ def refusal_vectors(world: SmallWorld) -> Iterator[dict[str, Any]]:
     """
     for why, encoding in _INVALID_VALUES:
         yield _refusal_vector("value", bytes.fromhex(encoding), why)
+    for why, encoding in _INVALID_RULE_VALUES:
+        yield _refusal_vector("rule_value", bytes.fromhex(encoding), why)
     yield _refusal_vector("value", b"\x44abcd", "five bytes under a limit of four", limit=4)
     for why, data in _invalid_actions():
         yield _refusal_vector("action", data, why)
@@ -159,7 +171,8 @@ def _encode_with_field(message: Any, field: str, value: Any) -> bytes:
 
 
 _DECODERS: dict[str, Callable[..., object]] = {
-    "value": decode_value,
+    "value": decode_sorted,
+    "rule_value": decode_value,
     "action": lambda data, **limit: decode(ActionEnvelope, data, **limit),
     "vote": lambda data, **limit: decode(Vote, data, **limit),
     "event": lambda data, **limit: decode(WorldEvent, data, **limit),

@@ -9,7 +9,7 @@ import cbor2
 import pytest
 
 from agentworld_core import messages
-from agentworld_core.codec import decode, decode_value, encode, encode_value, message, schema_table
+from agentworld_core.codec import decode, decode_sorted, decode_value, encode, encode_value, message, schema_table
 from agentworld_core.errors import MalformedEncoding, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope, Directory, KeyEntry, KeySignature, Member, Revocation, Vote
@@ -132,7 +132,10 @@ def test_mutated_encoding_never_decodes_to_the_original_message():
 )
 def test_invalid_or_non_canonical_cbor_is_rejected(hexadecimal, why):
     with pytest.raises(MalformedEncoding):
-        decode_value(bytes.fromhex(hexadecimal))
+        decode_sorted(bytes.fromhex(hexadecimal))
+    if why != "unsorted keys":
+        with pytest.raises(MalformedEncoding):
+            decode_value(bytes.fromhex(hexadecimal))
 
 
 def test_size_limit_is_checked_before_parsing():

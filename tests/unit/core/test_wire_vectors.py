@@ -22,7 +22,7 @@ from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_core import ids
-from agentworld_core.codec import decode, decode_value, encode, encode_value
+from agentworld_core.codec import decode, decode_sorted, decode_value, encode, encode_ordered, encode_value
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES, AgentWorldError
 from agentworld_core.messages import BlockBundle, Genesis
 from agentworld_core.signing import signed_bytes, verify_bytes
@@ -171,7 +171,30 @@ def test_schemaless_value_has_the_stated_encoding_and_content_id(entry: dict[str
     is_float = isinstance(entry["value"], float)  # cbor2's canonical mode would shorten it
     assert cbor2.dumps(plain(entry["value"]), canonical=not is_float) == data
     assert encode_value(plain(entry["value"])) == data
-    assert decode_value(data) == plain(entry["value"])
+    assert decode_sorted(data) == plain(entry["value"])
+
+
+def rule_value(value: Any) -> tuple[Any, bytes]:
+    """Return the value that a vector of ``rule_values`` describes, and its encoding according to the manual."""
+    if not isinstance(value, dict | list):
+        return value, cbor2.dumps(value)
+    if isinstance(value, list):
+        items = [rule_value(item) for item in value]
+        return [item for item, _ in items], head(4, len(items)) + b"".join(data for _, data in items)
+    if "$tuple" in value:
+        items, data = rule_value(value["$tuple"])
+        return tuple(items), head(6, 42837) + data
+    entries = {key: rule_value(item) for key, item in value["$map"]}
+    data = b"".join(cbor2.dumps(key) + data for key, (_, data) in entries.items())
+    return {key: item for key, (item, _) in entries.items()}, head(5, len(entries)) + data
+
+
+@pytest.mark.parametrize("entry", FILE["rule_values"], ids=lambda entry: entry["encoding"][:24])
+def test_value_of_a_rule_has_its_order_and_its_tuples(entry: dict[str, Any]) -> None:
+    value, data = rule_value(entry["value"])
+    assert data.hex() == entry["encoding"] == encode_ordered(value).hex()
+    assert repr(decode_value(data)) == repr(value)
+    assert encode_value(value).hex() == entry["sorted"]
 
 
 def test_hash_references_between_vectors_are_consistent() -> None:
@@ -273,7 +296,8 @@ def test_codec_round_trips_each_message_vector(entry: dict[str, Any]) -> None:
 def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     limit = {"limit": entry["limit"]} if "limit" in entry else {}
-    read = decode_value if entry["decode_as"] == "value" else functools.partial(decode, BY_NAME[entry["decode_as"]])
+    name = entry["decode_as"]
+    read = {"value": decode_sorted, "rule_value": decode_value}.get(name) or functools.partial(decode, BY_NAME[name])
     with pytest.raises(AgentWorldError) as caught:
         read(data, **limit)
     assert caught.value.code == entry["code"]

@@ -18,7 +18,15 @@ from typing import Any
 from agentworld_client.bucket.block_segment import PackedBlock, compress, decode_segment, encode_segment
 from agentworld_client.bucket.layout import Head, SegmentName, encode_head, parse_head
 from agentworld_client.formats.json_format import document
-from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
+from agentworld_core.codec import (
+    decode,
+    decode_sorted,
+    decode_value,
+    encode,
+    encode_ordered,
+    encode_value,
+    schema_number,
+)
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.journal import read_events
@@ -107,7 +115,10 @@ def _values(world: SmallWorld) -> list[Decoder]:
     data = tuple(encode_value(event.payload) for event in world.execution.events)
 
     def take_value(data: bytes) -> bytes:
-        return encode_value(decode_value(data))
+        return encode_value(decode_sorted(data))
+
+    def take_rule_value(data: bytes) -> bytes:
+        return encode_ordered(decode_value(data))
 
     def take_number(data: bytes) -> None:
         number = schema_number(data)
@@ -122,6 +133,9 @@ def _values(world: SmallWorld) -> list[Decoder]:
 
     return [
         Decoder("data without a schema", data, take_value),
+        Decoder(
+            "value of a rule", (encode_ordered({"to": (1, [2, ()]), "a": {"z": 0.5, "b": (None,)}}),), take_rule_value
+        ),
         Decoder("schema number", (encode(world.actions[0]), encode(world.head)), take_number),
         Decoder("payload of an action", payloads, take_payload),
     ]
