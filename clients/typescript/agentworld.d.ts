@@ -150,6 +150,9 @@ export const unhex: (text: string) => Uint8Array;
 /**
  * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
  *
+ * `clock_ms` is the world's clock at that block, `clock_now_ms` the gateway's estimate for now, and `clock_rate` its
+ * speed, which is 0 in a pause. They are null if the world has no clock, and the last two also in an outage.
+ *
  * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  */
 export type PlayerWorld = {
@@ -164,6 +167,9 @@ export type PlayerWorld = {
 	description: any;
 	agent_id?: string;
 	stalled?: boolean;
+	clock_ms: number | null;
+	clock_now_ms: number | null;
+	clock_rate: number | null;
 };
 /**
  * An agent's view of the world after the block at `height`.
@@ -181,6 +187,7 @@ export type View = {
 		number,
 		number
 	] | null;
+	clock_ms: number | null;
 	resources: Record<string, number>;
 	views: Record<string, any>;
 	failed_views: string[];

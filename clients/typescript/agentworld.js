@@ -5235,7 +5235,8 @@ var MESSAGE_FIELDS = {
     "term",
     "height",
     "key_id",
-    "directory:directory"
+    "directory:directory",
+    "stopped_ms?"
   ],
   action: [
     1,

@@ -37,7 +37,6 @@ def see(game, agent):
     # The page counts down to the deadline. A countdown here would change the view at every beat, and so end every wait
     # of a language model. A model has no clock, and gets one warning instead.
     observation = {"time_is_short": False, **game, "my_role": role, "my_choice": choices.get(agent)}
-    observation.pop("beat_due_ms", None)
     if role == "werewolf":
         observation["werewolves"] = players_with("werewolf")
     if role == "seer":
@@ -56,7 +55,7 @@ def join(game, action):
         shuffle(deck)
         for player in game["living"]:
             roles[player] = deck.pop()
-        begin(game, "night", action.time_ms)
+        begin(game, "night", action.clock_ms)
 
 
 @on("werewolf.choose")
@@ -71,7 +70,7 @@ def choose(game, action, player: Annotated[str, "a living player"]):
     # Villagers choose at night too, without effect. Otherwise the players who act at night would give their roles away.
     choices[action.actor] = player
     if len(choices) == len(game["living"]):
-        end_phase(game, action.time_ms)
+        end_phase(game, action.clock_ms)
 
 
 @on("werewolf.say")
@@ -93,15 +92,11 @@ def whisper(game, action, text: Text):
 @on_event("step.beat")
 def check_deadline(game, event):
     """End a phase whose time is up, without the players who have not chosen."""
-    late_ms = event.time_ms - game.get("beat_due_ms", event.time_ms)
-    game["beat_due_ms"] = event.payload["due_ms"]
     if game["deadline_ms"]:
-        if late_ms > 2 * BEAT_MS:  # a pause or an outage takes no time from the players
-            game["deadline_ms"] = min(game["deadline_ms"] + late_ms, event.time_ms + PHASE_BEATS * BEAT_MS)
-        left_ms = game["deadline_ms"] - event.time_ms
+        left_ms = game["deadline_ms"] - event.clock_ms
         game["time_is_short"] = left_ms <= WARNING_BEATS * BEAT_MS
         if left_ms <= 0:
-            end_phase(game, event.time_ms)
+            end_phase(game, event.clock_ms)
 
 
 @on_event("agent.left")
@@ -117,7 +112,7 @@ def drop_out(game, event):
     # The choices for that player stay, but have no effect. Asking for new ones would reveal who made them.
     choices.pop(player, None)
     if not end_game(game) and len(choices) == len(game["living"]):
-        end_phase(game, event.time_ms)
+        end_phase(game, event.clock_ms)
 
 
 def check_living(game, agent):

@@ -25,7 +25,7 @@ from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallLimits, CallResult, ModuleCall, initial_state
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.modules.state_records import ModuleStateRecord, RowRecord
-from agentworld_core.world.state import INSTRUMENTED_CODE, Meta, StateDraft
+from agentworld_core.world.state import INSTRUMENTED_CODE, BlockTime, Meta, StateDraft
 from agentworld_core.world.tree import Tree
 
 MAX_CALLS = 25_000  # enough for the largest table with the default batch
@@ -129,7 +129,7 @@ def _build_call(module: ModuleManifest, draft: StateDraft, number: int, state: b
         module,
         [Trigger.of_event(WorldEvent(number, meta.tick, "", STEP_BEAT, {"beat": number}))],
         stage=POST_EVENT,
-        clock=(meta.tick, meta.time_ms),
+        clock=BlockTime.of(draft, meta.tick, meta.time_ms),
         manifest_hash="",
         seed=bytes(32),
         floats=module.has_floats(draft.rules),

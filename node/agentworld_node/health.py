@@ -116,6 +116,15 @@ class NodeHealth:
         """Return whether the node has enough peers to know whether it is in sync."""
         return self._contact_problem() is None
 
+    def can_commit(self) -> bool:
+        """Return whether the node can store blocks, and is the only validator or has contact with a quorum."""
+        return not self.ledger.write_problem and (self._is_sole_validator() or self.has_contact())
+
+    def is_proposer(self, leader_id: str | None) -> bool:
+        """Return whether this node will normally build the next block, given the holder of the leader lease."""
+        is_leader = leader_id == self.config.node_id and not self.ledger.chain.parameters.leaseless
+        return is_leader or self._is_sole_validator()
+
     def voters(self) -> list[str]:
         """Return the ids of the validators that are able to vote: the in-sync peers, and this node if it can vote."""
         own_id, height = self.config.node_id, self.ledger.chain.next_height

@@ -318,7 +318,7 @@ class _Rule:
                     seen.add(binding)
                 elif binding is not self._state:
                     name = getattr(scopes.parents[part], "attr", "")
-                    if name in ("actor", "payload", "time_ms"):
+                    if name in ("actor", "payload", "time_ms", "clock_ms"):
                         fields.add(name)
                     elif binding.arg not in ("action", "event"):
                         fields.add(binding)

@@ -27,7 +27,7 @@ _RANDOM_REMEDY = (
     "import random, uniform, randint, gauss, choice, shuffle or sample from agentworld: "
     "every node must draw the same numbers"
 )
-_TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same time"
+_TIME_REMEDY = "use action.clock_ms or every_beat: every node must see the same time"
 # The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
 _REMEDIES = {
     "": "use an absolute import: leading dots work only within a package in the script's directory",

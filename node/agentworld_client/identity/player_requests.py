@@ -20,7 +20,7 @@ from agentworld_core.signing import Ed25519Signer, Signer, key_id_of, verify_byt
 from agentworld_core.world.actions import banned_error
 from agentworld_core.world.agent_keys import WRONG_KEY as WRONG_KEY  # noqa: PLC0414 - clients import it from here
 from agentworld_core.world.agent_keys import read_registration
-from agentworld_core.world.state import AgentCount, LeftRecord, NonceWindow, read_rules, start_positions
+from agentworld_core.world.state import AgentCount, LeftRecord, NonceWindow, read_clock, read_rules, start_positions
 from agentworld_core.world.tree import Tree
 
 AGENT_HEADER, KEY_HEADER = "Agentworld-Agent", "Agentworld-Key"
@@ -178,8 +178,16 @@ def world_document(
     now_ms: int,
     paused: bool,
     description: Mapping[str, Any],
+    clock_estimate: tuple[int, int] | None = (0, 0),
 ) -> dict[str, Any]:
-    """Return the facts about a world that every player may read without a signature."""
+    """Return the facts about a world that every player may read without a signature.
+
+    ``clock_estimate`` is by how much the world's clock is ahead of the latest block, and its rate; None if unknown.
+    """
+    clock_ms, clock_now_ms, clock_rate = read_clock(tree), None, None
+    if clock_ms is not None and clock_estimate is not None:
+        ahead_ms, clock_rate = clock_estimate
+        clock_now_ms = clock_ms + ahead_ms
     return {
         "world_id": world_id,
         "key_scope": key_scope_of(genesis_hash),
@@ -188,6 +196,9 @@ def world_document(
         "height": height,
         "time_ms": time_ms,
         "now_ms": now_ms,
+        "clock_ms": clock_ms,
+        "clock_now_ms": clock_now_ms,
+        "clock_rate": clock_rate,
         "paused": paused,
         "description": visible_description(description),
     }

@@ -53,6 +53,7 @@ class Progress:
     failure: Callable[[], str | None]
     abstention: Callable[[], str | None]
     outage: Callable[[], str | None] = lambda: None
+    on_poll: Callable[[], None] = lambda: None
     _committed_at: int | None = None
     _active_since: int | None = None
 
@@ -87,11 +88,12 @@ class Progress:
     async def run(self) -> None:
         """Once a second, sample the links, and check whether a block is pending to measure how long it has waited.
 
-        Run until canceled.
+        Then call ``on_poll``. Run until canceled.
         """
         while True:
             self._update_active_since(self._view())
             self.links.sample()
+            self.on_poll()
             await sleep_aligned(POLL_SECONDS)
 
     def verdict(self) -> ProgressVerdict:
@@ -115,7 +117,7 @@ class Progress:
             lease=None if self.lease is None else self.lease.observation(),
             leaseless=chain.parameters.leaseless,
             revocations_synced=self.revocations_synced.is_set(),
-            waited_ms=self._waited_ms(),
+            waited_ms=self.waited_ms(),
             oldest_action_ms=0 if oldest is None else monotonic_ms() - oldest.since_ms,
             failure=self.failure(),
             write_problem=self.ledger.write_problem,
@@ -153,7 +155,7 @@ class Progress:
         elif self._active_since is None:
             self._active_since = monotonic_ms()
 
-    def _waited_ms(self) -> int:
+    def waited_ms(self) -> int:
         """Return for how many milliseconds a new block has been needed, or 0 if the world is idle.
 
         The time starts no earlier than the last commit.

@@ -1,8 +1,8 @@
 // Render an agent's view: the data that the rules show to this agent. Players and operators use the same route for it.
 
 import { toJson } from "./client.js";
+import { isPointInTime } from "./clock.js";
 import { el, keepingFocus, scrollBox } from "./dom.js";
-import { isInstant } from "./instants.js";
 import { entries } from "./order.js";
 import { tableMarks } from "./privacy.js";
 import { inSession } from "./session.js";
@@ -21,12 +21,12 @@ const [NARROW_LENGTH, DOUBLE_LENGTH, MAX_LIST_ITEM_LENGTH] = [8, 18, 24];
 
 const isEmpty = (value) => isCollection(value) && !Object.keys(value).length;
 const isRecord = (value) => isCollection(value) && !Array.isArray(value);
-const hasInstant = (value, name) => Array.isArray(value) && value.some((item) => isInstant(item, name));
+const hasInstant = (value, name) => Array.isArray(value) && value.some((item) => isPointInTime(item, name));
 
 /** Return the element or the text for a value of any shape. `name` includes the names of the enclosing fields. */
 function renderValue(value, name) {
   if (isEmpty(value) || value === "") return "none";
-  if (!isCollection(value)) return isInstant(value, name) ? cellContent(value, name) : formatValue(value, name);
+  if (!isCollection(value)) return isPointInTime(value, name) ? cellContent(value, name) : formatValue(value, name);
   const items = Object.values(value);
   if (items.every(isRecord) || (Array.isArray(value) && items.every(isCollection)))
     return scrollBox(name, rowTable(entries(value), { name, isNamed: isRecord(value) }));

@@ -5,13 +5,14 @@
 import { Player } from "./acting.js";
 import { invalidateDetails } from "./choosing.js";
 import { description } from "./client.js";
-import { gatewayTime, setClock } from "./clock.js";
+import { gatewayTime, loseClock, needsReading, setClock, TICK_MS } from "./clock.js";
 import { trustGenesis } from "./details.js";
 import { $ } from "./dom.js";
 import { completeScene, fetchState, followBlocks, loadGovernanceKeys, refreshRowCounts } from "./gateway.js";
 import { formatInstant } from "./instants.js";
 import { followAsPlayer, showWaiting } from "./playermode.js";
 import { refreshPeople } from "./playing.js";
+import { sleep } from "./retries.js";
 import { credentials, get, getPlayerWorld, session, sessionEvents } from "./session.js";
 import { loadHistory, openUrlFragment } from "./time.js";
 import { draw, notify, scheduleDraw, view } from "./view.js";
@@ -148,7 +149,24 @@ async function showHealth() {
   }
 }
 
+let isReadingClock = false;
+
+/** Keep the countdowns by the world's clock current. The page of a player does that with its own polls. */
+async function readClock() {
+  if (isReadingClock || document.hidden || session.isPlayer !== false || !needsReading()) return;
+  isReadingClock = true;
+  try {
+    setClock(await get("v1/player/world", AbortSignal.timeout(HEALTH_INTERVAL_MS), { patience: 0 }));
+  } catch {
+    loseClock(); // the poll of the status reports the cause
+    await sleep(RECONNECT_DELAY_MS);
+  } finally {
+    isReadingClock = false;
+  }
+}
+
 function showDisconnected(error) {
+  loseClock();
   $("state").className = "bad";
   $("state").textContent = "Disconnected";
   $("more").textContent = `${error.message}. Reconnecting automatically…`;
@@ -170,3 +188,4 @@ sessionEvents.addEventListener("signin", () => {
 });
 
 setInterval(showHealth, HEALTH_INTERVAL_MS);
+setInterval(readClock, TICK_MS);

@@ -4,7 +4,7 @@
 // and which accepts only the world's default token.
 
 import { inWords } from "./client.js";
-import { setClockStopped } from "./clock.js";
+import { setRecording } from "./clock.js";
 import { $, el } from "./dom.js";
 import { currentToken, get, session, sessionEvents } from "./session.js";
 import { notify } from "./view.js";
@@ -49,7 +49,7 @@ async function sendCommand(body) {
 
 function render(state) {
   timeState = state;
-  setClockStopped(state.paused || state.recording);
+  setRecording(Boolean(state.recording));
   const pausedText = timeState.beat === null ? "Paused" : `Paused after beat ${timeState.beat}`;
   const speedText = timeState.speed > 1 && timeState.beat !== null ? `${timeState.speed}× speed` : "";
   if (timeState.recording) paceLabel.textContent = "Recorded run";

@@ -10,6 +10,8 @@ const TIME_WORDS = new RegExp(
 );
 // In a name such as `beats_until_deadline` or `days_until`, 0 is a duration.
 const UNSET_NAME = /((?<!\b(to|until|before) )deadline|\w at)( ms)?$|until ms$/;
+// A time on the world's clock is small, so only its name tells it from a duration.
+const CLOCK_NAME = /(?<!\b(to|until|before) )\b(deadlines?|at|until|due|expir[a-z]+|(start|end|open|close)s?) ms\b/;
 
 /** Split names such as "closes_at" and "closesAt" into lowercase words. */
 const toWords = (name) => name.replace(/_|(?<=[a-z])(?=[A-Z])/g, " ").toLowerCase();
@@ -17,6 +19,13 @@ const toWords = (name) => name.replace(/_|(?<=[a-z])(?=[A-Z])/g, " ").toLowerCas
 /** Return whether a value is a point in time. `name` is its field, after the names of any enclosing collections. */
 export const isInstant = (value, name = "") =>
   typeof value === "number" && value >= EARLIEST_MS && value < LATEST_MS && TIME_WORDS.test(toWords(name));
+
+/** Return whether a value is a time on the world's clock, which rules take from `clock_ms`. */
+export const isClockTime = (value, name = "") =>
+  typeof value === "number" && value > 0 && isOnClock(value) && CLOCK_NAME.test(toWords(name));
+
+/** Return whether a point in time is on the world's clock, and not in Unix milliseconds. */
+export const isOnClock = (ms) => ms < EARLIEST_MS;
 
 /** Return whether a value is the 0 with which rules say that a point in time is not set. */
 export const isUnsetInstant = (value, name = "") => value === 0 && UNSET_NAME.test(toWords(name));

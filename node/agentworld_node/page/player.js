@@ -18,10 +18,14 @@ const MAX_KEY_CHANGES = 16; // during one read
 /**
  * The public facts about a world. `time_ms` is the time of the block at `height`, and `now_ms` the gateway's clock.
  *
+ * `clock_ms` is the world's clock at that block, `clock_now_ms` the gateway's estimate for now, and `clock_rate` its
+ * speed, which is 0 in a pause. They are null if the world has no clock, and the last two also in an outage.
+ *
  * `agent_id` is present if the token is a player token, and is the only agent that the token may use.
  * @typedef {{
  *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
  *   now_ms: number, paused: boolean, description: any, agent_id?: string, stalled?: boolean,
+ *   clock_ms: number | null, clock_now_ms: number | null, clock_rate: number | null,
  * }} PlayerWorld
  */
 
@@ -33,8 +37,8 @@ const MAX_KEY_CHANGES = 16; // during one read
  * a view.
  * @typedef {{
  *   agent: string, height: number, time_ms: number, active: boolean, position: [number, number] | null,
- *   resources: Record<string, number>, views: Record<string, any>, failed_views: string[],
- *   states: Record<string, any>, rows: Record<string, any>, tables: string[],
+ *   clock_ms: number | null, resources: Record<string, number>, views: Record<string, any>,
+ *   failed_views: string[], states: Record<string, any>, rows: Record<string, any>, tables: string[],
  *   others: { count: number, nearest: { id: string, position: [number, number] }[] } | null,
  * }} View
  */

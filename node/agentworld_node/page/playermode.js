@@ -6,7 +6,7 @@
 import { renderAgentView, renderViewMessage, splitTableName } from "./agentview.js";
 import { invalidateDetails } from "./choosing.js";
 import { toJson } from "./client.js";
-import { createInstant, isCountingDown, setClock, setClockStopped } from "./clock.js";
+import { createInstant, distanceTo, loseClock, setClock, showsClockTime } from "./clock.js";
 import { $, el, keepingFocus, scrollBox, syncChildren } from "./dom.js";
 import { BoundPlayer, readAs, RestrictedPlayer } from "./identity.js";
 import { entries as entriesInOrder } from "./order.js";
@@ -57,7 +57,7 @@ export async function followAsPlayer(firstResponse, signal, reconnect) {
     showStatus();
     draw();
     await sleep(UPDATE_INTERVAL_MS);
-    const waitSeconds = world.paused || isCountingDown() ? COUNTDOWN_WAIT_SECONDS : POLL_WAIT_SECONDS;
+    const waitSeconds = world.paused || showsClockTime() ? COUNTDOWN_WAIT_SECONDS : POLL_WAIT_SECONDS;
     const query = `?after=${world.height}&wait_s=${hasMoreEvents ? 0 : waitSeconds}`;
     response = await withDeadline(POLL_TIMEOUT_MS, signal, (deadline, onBytes) =>
       getPlayerWorld(query, deadline, showWaiting, onBytes),
@@ -70,7 +70,6 @@ async function adoptWorld(response) {
   const previous = world;
   world = response;
   setClock(world);
-  setClockStopped(world.paused);
   if (view.me?.world !== world.world_id || view.me.genesis !== world.key_scope) {
     if (view.me) notify("The world was recreated. Its previous state and history are no longer available here.");
     const { world_id: worldId, key_scope: genesis, agent_id: agentId, rules: protocolVersion } = world;
@@ -234,6 +233,7 @@ function showRules(modules) {
 
 /** Show why the gateway cannot answer for now, such as an issuer whose keys it does not know yet. */
 export function showWaiting({ message }) {
+  loseClock();
   $("state").className = "bad";
   $("state").textContent = "Waiting";
   $("more").textContent = `${message}. Retrying automatically…`;
@@ -253,7 +253,8 @@ function showStatus() {
 
 /** Repeat the nearest deadline of the view in its title bar, because it may be anywhere in a view that scrolls. */
 function showNextDeadline() {
-  const [next] = [...$("view").querySelectorAll("dd > time.ahead")].sort((a, b) => a.ms - b.ms);
+  const left = ({ ms }) => distanceTo(ms) ?? ms; // a view may have times of both kinds
+  const [next] = [...$("view").querySelectorAll("dd > time.ahead")].sort((a, b) => left(a) - left(b));
   if (next?.ms === $("deadline").lastChild?.ms) return;
   const label = next?.parentNode.previousSibling.textContent.replace(/_ms$/, "");
   $("deadline").replaceChildren(...(next ? [`${label} `, createInstant(next.ms)] : []));

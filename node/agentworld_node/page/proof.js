@@ -33,7 +33,7 @@ export const MESSAGE_FIELDS = {
   ],
   batch: [
     10, "world_id", "batch_id", "actions:action[]", "proposer_id", "timestamp_ms", "signature", "term", "height",
-    "key_id", "directory:directory",
+    "key_id", "directory:directory", "stopped_ms?",
   ],
   action: [
     1, "world_id", "action_id", "actor_id", "action_kind", "payload_cbor", "payload_hash", "nonce", "timestamp_ms",

@@ -1,8 +1,7 @@
 // Render module state, table rows and object data as HTML tables.
 
-import { createInstant } from "./clock.js";
+import { createInstant, isPointInTime } from "./clock.js";
 import { el, keyValueTable, tableCell } from "./dom.js";
-import { isInstant } from "./instants.js";
 import { entries } from "./order.js";
 import { formatNumber, formatValue, isCollection, isInlineValue, isQuantity } from "./world.js";
 
@@ -42,7 +41,7 @@ export const tableHeading = (name, count, marks = []) =>
 
 /** Return the content of the cell for a value with a name. A number with a `line` becomes a button for this chart. */
 export function cellContent(value, name, line) {
-  if (isInstant(value, name)) return createInstant(value);
+  if (isPointInTime(value, name)) return createInstant(value);
   if (!isQuantity(value, name)) return formatValue(value, name);
   return line
     ? el("button", { className: "plain", textContent: formatNumber(value), title: "Show chart", line })

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.integration
 RULES = Path(__file__).parents[3] / "examples/werewolf/werewolf.py"
 VILLAGE = ["ada", "bob", "cy", "di", "eve", "fay", "gus"]
 TABLES = ["werewolf.roles", "werewolf.choices", "werewolf.inspected", "mail", "agents", "objects", "seals"]
-CLOCKS = re.compile(r'"(height|next|time_ms|now_ms)": ?\d+')
+CLOCKS = re.compile(r'"(height|next|time_ms|now_ms|clock_ms|clock_now_ms)": ?\d+')
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from mcp import Client
 
 from agentworld.world import World
 from agentworld_client.mcp.server import serving
+from tests.unit.agentworld.pausing import pause
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -208,20 +209,17 @@ def test_a_view_does_not_change_at_every_beat_because_that_would_end_every_wait(
 def test_a_phase_of_werewolf_ends_at_the_deadline_in_the_view():
     world = deal(seed=1)
     deadline_ms = world.view("ada")["views"]["werewolf"]["deadline_ms"]
-    world.step(ms=deadline_ms - world.time_ms - 1000)
+    world.step(ms=deadline_ms - world.clock_ms - 1000)
     assert world.module_state("werewolf")["phase"] == "night"
     world.step(ms=1000)
     assert world.module_state("werewolf")["phase"] == "day"
 
 
-def test_only_a_pause_moves_the_deadline_of_werewolf():
-    world = deal(seed=1, beat_ms=5000)
-    deadline_ms = world.module_state("werewolf")["deadline_ms"]
-    world.step(ms=20_000)
-    assert world.module_state("werewolf")["deadline_ms"] == deadline_ms
-    world._chain.commit([], time_ms=world.time_ms + 5000 + 600_000)  # one block after ten minutes without any
-    game = world.module_state("werewolf")
-    assert (game["phase"], game["deadline_ms"]) == ("night", deadline_ms + 600_000)
+def test_a_pause_takes_no_time_from_a_phase_of_werewolf():
+    world = deal(seed=1)
+    before = world.module_state("werewolf")
+    pause(world, 600_000)
+    assert world.module_state("werewolf") == before
 
 
 def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():

@@ -13,7 +13,7 @@ from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifes
 from agentworld_core.world.modules.output import OutputParser, Trigger, encode_input, split_batch_output
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
-from agentworld_core.world.state import MAX_PROTOCOL_VERSION
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BlockTime
 from agentworld_sandbox import WasmSandbox, dialect, rewrites
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "modules"
@@ -111,7 +111,13 @@ class _ExampleModule:
     def input(self, count: int = 1) -> bytes:
         """Return a valid input for a single call, or for a batch if ``count`` is more than 1."""
         triggers = self._triggers[:count]
-        about = {"stage": self._stage, "clock": (7, 700), "manifest_hash": "0" * 64, "state": b"", "seed": bytes(32)}
+        about = {
+            "stage": self._stage,
+            "clock": BlockTime(7, 700),
+            "manifest_hash": "0" * 64,
+            "state": b"",
+            "seed": bytes(32),
+        }
         return encode_input(self._manifest, triggers, **about)
 
     def _call(self, entry: str, data: bytes) -> bytes:

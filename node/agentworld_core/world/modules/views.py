@@ -16,7 +16,7 @@ from agentworld_core.world.modules.output import Trigger, encode_input
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall, Sandbox
 from agentworld_core.world.modules.state_reader import reader_for
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_core.world.state import INSTRUMENTED_CODE, StateDraft, read_meta, read_rules
+from agentworld_core.world.state import INSTRUMENTED_CODE, BlockTime, StateDraft, read_clock, read_meta, read_rules
 from agentworld_core.world.tree import Tree
 
 VIEW_EVENT = "module.view"
@@ -46,7 +46,7 @@ def call_view(tree: Tree, sandbox: Sandbox, module: ModuleManifest, agent_id: st
             module,
             [Trigger(noun="event", id="0", kinds=(VIEW_EVENT,), document=event, caused_by="")],
             stage=POST_EVENT,
-            clock=(meta.tick, meta.time_ms),
+            clock=BlockTime(meta.tick, meta.time_ms, read_clock(tree)),
             manifest_hash="",
             state=b"" if record is None else record.state,
             seed=b"",

@@ -9,6 +9,7 @@ import pytest
 from agentworld_core.codec import encode_value
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.output import InputTemplate, Trigger, encode_input
+from agentworld_core.world.state import BlockTime
 from tests.unit.core.world.modules.governed import manifest
 
 STAGES = {"action": "post_action", "event": "post_event"}
@@ -24,7 +25,7 @@ def test_a_filled_template_equals_the_input_encoded_in_one_piece(noun, kind):
         # placeholder.
         same = {
             "stage": STAGES[noun],
-            "clock": (dice.randrange(2**40), dice.randrange(2**40) << 8),
+            "clock": BlockTime(dice.randrange(2**40), dice.randrange(2**40) << 8, dice.choice([None, 0, 2**33])),
             "manifest_hash": "0" * 64,
             "seed": dice.choice([b"", encode_value("\0") * 16, b"%(0)b%%%" * 4, dice.randbytes(32)]),
         }
