@@ -55,7 +55,10 @@ EVENT_DESCRIPTIONS = {
     "action.rejected": "The world has refused an action, with one of the [refusal codes](#refusals).",
     "action.taken": "The world has accepted a custom action, which modules handle instead of the kernel.",
     "action.overridden": "A module has replaced an action with another action.",
-    "step.started": "The execution of a block has started. `time_ms` never decreases.",
+    "step.started": (
+        "The execution of a block has started. `time_ms` never decreases. `stopped_ms` is present if "
+        "[the world's clock](wire-format.md#the-clock) has stood still."
+    ),
     "step.rules_changed": (
         "A new [protocol version](protocol-versions.md) applies from the next block. Agents with a key in "
         "`governance` become helpers."
