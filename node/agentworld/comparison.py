@@ -18,7 +18,7 @@ from agentworld.native import NativeScript
 from agentworld.signatures import locate_file
 from agentworld.values import reading
 from agentworld_client.scripts.build_warnings import issue_warnings
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value, encode_ordered, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, with_fuel_limit
@@ -130,7 +130,7 @@ class _LoadedScript:
 
     def call(self, call_input: dict[str, Any], world: StateReader, meter: Meter) -> dict[str, Any]:
         """Call the script in MicroPython with decoded input, and return the decoded output. Raises CallFailed."""
-        data = {name: part if name == "ctx" else encode_value(part) for name, part in call_input.items()}
+        data = {name: part if name == "ctx" else encode_ordered(part) for name, part in call_input.items()}
         fuel = min(meter.limit, MAX_VIEW_FUEL) if _is_view_call(call_input) else meter.limit
         result = self._scripts.call(self._memory, encode_value(data), world, fuel=fuel)
         encoded, meter.peak = result.output, max(meter.peak or 0, result.fuel_used)
@@ -253,26 +253,24 @@ def _describe_difference(
 def _comparable_parts(output: dict[str, Any], call_input: dict[str, Any]) -> dict[str, Any]:
     """Return the parts of a call's output that are compared, under the names that the error message uses."""
     state = None if "refuse" in output else output.get("new_state", call_input["state"])
-    others = {name: output.get(name) for name in ("result", "emits", "rows", "remove")}
-    return {"refusal": output.get("refuse"), "state": state, **others}
+    others = {name: output.get(name) for name in ("result", "emits", "remove")}
+    rows = dict(sorted(output.get("rows", {}).items())) or None  # a table has the order of its keys
+    return {"refusal": output.get("refuse"), "state": state, **others, "rows": rows}
 
 
 def _first_difference(name: str, native: Any, sandboxed: Any) -> str:
     """Describe the first nested value that differs between CPython and MicroPython, or return an empty string.
 
-    If two lists differ only in their order, the result names the usual cause instead: iteration over a set.
+    If two values differ only in their order, the result names the usual cause instead: iteration over a set.
     """
     if repr(native) == repr(sandboxed):  # == would treat 0 and False as equal, also inside lists
         return ""
-    if isinstance(native, dict) and isinstance(sandboxed, dict) and native.keys() == sandboxed.keys():
+    is_comparable = type(native) is type(sandboxed) and isinstance(native, dict | list | tuple)
+    if is_comparable and isinstance(native, dict) and list(native) == list(sandboxed):
         pairs = [(key, native[key], sandboxed[key]) for key in native]
-    elif (
-        isinstance(native, list)
-        and isinstance(sandboxed, list)
-        and sorted(map(repr, native)) == sorted(map(repr, sandboxed))
-    ):
+    elif is_comparable and sorted(map(repr, native)) == sorted(map(repr, sandboxed)):
         return f"{name} has a different order in a world; sort a set before you iterate over it"
-    elif isinstance(native, list) and isinstance(sandboxed, list) and len(native) == len(sandboxed):
+    elif is_comparable and not isinstance(native, dict) and len(native) == len(sandboxed):
         pairs = [(index, *both) for index, both in enumerate(zip(native, sandboxed, strict=True))]
     else:
         return f"{name} is {sandboxed!r} in a world, but {native!r} in CPython"

@@ -6,7 +6,7 @@ from typing import Any
 
 from agentworld.chain import MemoryChain
 from agentworld.fast.actions import NO_PAYLOAD, FastAction
-from agentworld.fast.encoding import NESTING, write
+from agentworld.fast.encoding import write_payload
 from agentworld.views import view_of
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.rule_failures import RuleFailedWarning
@@ -84,7 +84,7 @@ class FastWorldAgent(WorldAgent):
 
 def _encode_payload(payload: dict[str, Any]) -> bytes | None:
     """Encode a payload, or return None if it is too large or not plain data."""
-    data = write(payload, NESTING)
+    data = write_payload(payload)
     return None if data is None or len(data) > MAX_PAYLOAD_BYTES else data
 
 

@@ -15,7 +15,7 @@ from agentworld.migration_runs import find_migrations, list_finished
 from agentworld.migrations import PROGRESS_KEY, SKIPPED_KEY
 from agentworld.modules import ScriptSource, build_quietly
 from agentworld.table_input import read_table
-from agentworld.values import encode_row
+from agentworld.values import encode_row, storing
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_id
@@ -26,15 +26,18 @@ from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_ROW_BYTES
 from agentworld_core.world.modules.sandbox import CallFailed, initial_state
 from agentworld_core.world.modules.state_records import RowRecord, RowTotals
-from agentworld_core.world.state import Meta, StateDraft, WorldRecord
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_VALUES, Meta, StateDraft, WorldRecord
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 
 Tables = dict[tuple[str, str], dict[str, bytes]]
 """The encoded rows of each table by key. A table is identified by its module's id and its name."""
 
 
-def encode_tables(tables: Mapping[str, Any]) -> Tables:
-    """Validate and encode a program's data. Raises InvalidField with the table and the key of the first bad row."""
+def encode_tables(tables: Mapping[str, Any], version: int = MAX_PROTOCOL_VERSION) -> Tables:
+    """Validate and encode a program's data for a protocol version.
+
+    Raises InvalidField with the table and the key of the first bad row.
+    """
     remedy = 'name each table after its module, as in rows={"virus.nodes": {...}} for rows("nodes") in virus.py'
     if not isinstance(tables, Mapping):
         raise InvalidField(f"must be a dict of tables, not a {type(tables).__name__}", field="rows", remedy=remedy)
@@ -44,7 +47,8 @@ def encode_tables(tables: Mapping[str, Any]) -> Tables:
         if not is_id(module_id) or not table or "/" in table:
             raise InvalidField("has a key that is not MODULE.TABLE", field="rows", value=name, remedy=remedy)
         max_key_bytes = MAX_KEY_BYTES - len(RowRecord.key(module_id, f"{table}/"))
-        encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
+        with storing(("floats", "ordered") if version >= ORDERED_VALUES else ("floats",)):
+            encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
     return encoded
 
 

@@ -22,8 +22,8 @@ from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.loading import load_and_call
 from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest, parse_manifest
 from agentworld_core.world.modules.output import Trigger, encode_input
-from agentworld_core.world.modules.sandbox import CallLimits, CallResult, ModuleCall, initial_state
-from agentworld_core.world.modules.state_reader import StateReader
+from agentworld_core.world.modules.sandbox import CallLimits, CallResult, ModuleCall, Sandbox, initial_state
+from agentworld_core.world.modules.state_reader import reader_for
 from agentworld_core.world.modules.state_records import ModuleStateRecord, RowRecord
 from agentworld_core.world.state import INSTRUMENTED_CODE, BlockTime, Meta, StateDraft
 from agentworld_core.world.tree import Tree
@@ -40,7 +40,9 @@ class ModuleMigrations:
         self.declared = read_entry(module.code, "migrations")
         self._module = module
 
-    def run(self, tree: Tree, name: str, *, watch: Watcher | None = None) -> Tree | None:
+    def run(
+        self, tree: Tree, name: str, *, watch: Watcher | None = None, sandbox: Sandbox | None = None
+    ) -> Tree | None:
         """Return the state after a migration, or None if it does not finish. Raises CallFailed.
 
         The earlier migrations must have finished. ``watch`` sees each call before its changes are applied.
@@ -55,7 +57,7 @@ class ModuleMigrations:
 
         def call(beat: int, state: bytes) -> Any:
             module_call = _build_call(manifest, draft, beat, state)
-            result = load_and_call(self._code_tree, engine(), manifest, module_call)
+            result = load_and_call(self._code_tree, sandbox or engine(), manifest, module_call)
             if watch is not None:
                 watch(module_call, result)
             return decode_value(result.output, limit=len(result.output))
@@ -133,6 +135,7 @@ def _build_call(module: ModuleManifest, draft: StateDraft, number: int, state: b
         manifest_hash="",
         seed=bytes(32),
         floats=module.has_floats(draft.rules),
+        ordered=module.keeps_order(draft.rules),
         state=state,
         rule={"carry": 0, "index": 0},
     )
@@ -141,6 +144,6 @@ def _build_call(module: ModuleManifest, draft: StateDraft, number: int, state: b
         entry=RULE_ENTRY,
         input=call_input,
         limits=CallLimits(fuel=limits.max_gas, memory_bytes=limits.max_mem_bytes, output_bytes=limits.max_output_bytes),
-        world=StateReader(draft),
+        world=reader_for(module, draft),
         instrumented=draft.rules >= INSTRUMENTED_CODE,
     )

@@ -152,6 +152,7 @@ def _to_data(value: Any, place: str, path: tuple[str | int, ...], *, has_gaps: b
     """Return a part of a row as data that a rule can store. ``path`` leads to that part."""
     if len(path) > DEEPEST:
         raise InvalidField(f"may be nested {DEEPEST} deep", field=place, remedy="refer to other rows by their keys")
+    sequence_type = tuple if isinstance(value, tuple) else list
     if type(value) not in SCALAR_TYPES and type(value) not in (dict, list):
         value = unwrap(value)
     if value is None or isinstance(value, str | bytes):
@@ -168,7 +169,7 @@ def _to_data(value: Any, place: str, path: tuple[str | int, ...], *, has_gaps: b
         problem = f"a float must be finite, not {value}"
         remedy = "use None for a missing number" if math.isnan(value) else "replace it with a large number or None"
     elif isinstance(value, list | tuple | range):
-        return [_to_data(item, place, (*path, index), has_gaps=has_gaps) for index, item in enumerate(value)]
+        return sequence_type(_to_data(item, place, (*path, at), has_gaps=has_gaps) for at, item in enumerate(value))
     elif isinstance(value, Mapping):
         keys = [key if type(key) is str else _to_key(key, place) for key in value]
         if len(set(keys)) == len(keys):

@@ -22,6 +22,7 @@ from agentworld.chain import MemoryChain
 from agentworld.failures import Reporter, describe_limit_remedy, exceeds_fuel_or_memory, find_limit_remedy
 from agentworld.fast.actions import to_signed
 from agentworld.fast.chain import FastChain
+from agentworld.fast.encoding import read
 from agentworld.progress import progress_bar
 from agentworld_client.audit.export import ExportReport
 from agentworld_client.description import description_of
@@ -35,6 +36,7 @@ from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, T
 from agentworld_core.ledger.fork_state import agent_keys_of
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer, add_signature
+from agentworld_core.values import AS_GIVEN, EVENT_PAYLOAD
 from agentworld_core.world.events import ACTION_REJECTED, NONCES_USED, STEP_STARTED
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, MODULE_EMITTED, MODULE_STATE_UPDATED
 from agentworld_core.world.modules.fuel import (
@@ -193,7 +195,8 @@ def _step_of(event: WorldEvent) -> _Step:
         return f"a failure of {payload['module_id']}", payload["code"]
     if event.kind == ACTION_REJECTED:
         del fields["reason"]  # the outcome has it
-    return f"the event {event.kind}", fields
+    # The order of the kernel's own fields is no difference, because a block has them sorted.
+    return f"the event {event.kind}", read(encode_nested(fields, EVENT_PAYLOAD))
 
 
 def _compare_steps(ours: list[_Step], theirs: list[_Step]) -> str:
@@ -245,20 +248,22 @@ def _describe_view_remedy(tree: Tree) -> str:
 
 
 def _is_same(value: Any, other: Any) -> bool:
-    """Compare two values by their encoding, because ``==`` takes True for 1."""
-    return encode_nested(value) == encode_nested(other)
+    """Compare two values by their encoding, because ``==`` takes True for 1, and ignores the order of a dict."""
+    return encode_nested(value, AS_GIVEN) == encode_nested(other, AS_GIVEN)
 
 
 def _describe(name: str, ours: Any, theirs: Any) -> str:
     """Describe two different values by the first item in which they differ."""
     path = ""
-    while type(ours) is type(theirs) and isinstance(ours, dict | list):
-        if isinstance(ours, list):
+    while type(ours) is type(theirs) and isinstance(ours, dict | list | tuple):
+        if not isinstance(ours, dict):
             if len(ours) != len(theirs):
                 break
             ours, theirs = dict(enumerate(ours)), dict(enumerate(theirs))
         key = next((key for key in ours | theirs if not _is_same(ours.get(key), theirs.get(key))), None)
         if key is None:
+            if ours.keys() == theirs.keys():
+                name, ours, theirs = f"the order of the keys in {name}", list(ours), list(theirs)
             break
         path += f"[{key!r}]"
         ours, theirs = ours.get(key), theirs.get(key)

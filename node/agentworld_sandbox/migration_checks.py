@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from agentworld_client.scripts.build_warnings import BuildWarning
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value, encode_ordered, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.modules.apply import change_rows
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, Readable
@@ -37,10 +37,11 @@ def check_migrations(module_id: str, file: str, kinds: Mapping[str, Any], call: 
     if all(in_new_worlds is not None for _, in_new_worlds, _ in declared):
         return
     draft = StateDraft(Tree.empty())
-    draft.put(ModuleStateRecord(encode_value(kinds["start"])), module_id)
+    draft.put(ModuleStateRecord(encode_ordered(kinds["start"])), module_id)
 
     def call_beat(beat: int, state: bytes) -> Any:
-        context: Any = {"module_id": module_id, "chance": bytes(32), "floats": True, "rule": {"index": 0, "carry": 0}}
+        context: Any = {"module_id": module_id, "chance": bytes(32), "rule": {"index": 0, "carry": 0}}
+        context |= {"floats": True, "ordered": True}
         event = encode_value({"event_id": beat, "kind": "step.beat", "payload": {"beat": beat}})
         call_input = encode_value({"ctx": context, "state": state, "event": event})
         return decode_value(call(call_input, StateReader(draft)).output)
@@ -86,8 +87,11 @@ def describe_changes(path: str, start: Any, before: Any, after: Any) -> Iterator
                 yield from describe_changes(f"{path}[{key!r}]", start[key], before[key], after[key])
             else:
                 yield f"removes {path}[{key!r}]"
-    elif all(isinstance(value, list) and len(value) == len(start) for value in values):
+        old_order, new_order = ([key for key in value if key in start and key in after] for value in (before, after))
+        if old_order != new_order:
+            yield f"changes the order of the keys of {path}"
+    elif type(start) in (list, tuple) and all(type(each) is type(start) and len(each) == len(start) for each in values):
         for index, items in enumerate(zip(*values, strict=True)):
             yield from describe_changes(f"{path}[{index}]", *items)
-    elif before != after:
+    elif repr(before) != repr(after):
         yield f"changes {path} from {reprlib.repr(before)} to {reprlib.repr(after)}"

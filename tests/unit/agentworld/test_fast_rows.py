@@ -10,7 +10,7 @@ import tracemalloc
 import pytest
 
 from agentworld.fast.chain import FastChain
-from agentworld.fast.encoding import NESTING, write
+from agentworld.fast.encoding import write_payload
 from agentworld.world import RuleFailed, World
 from agentworld_core.codec import encode_value
 
@@ -111,8 +111,8 @@ def places_of(value):
 def assert_left_to_the_kernel(value, plain):
     """The equal plain value comes first, so that no cache can mistake the other one for it."""
     for place, plain_place in zip(places_of(value), places_of(plain), strict=True):
-        assert write(plain_place, NESTING) == encode_value(plain_place)
-        assert write(place, NESTING) is None
+        assert write_payload(plain_place) == encode_value(plain_place)
+        assert write_payload(place) is None
 
 
 @pytest.mark.parametrize("plain", [b"a", "a", 1, 0.5])
@@ -140,7 +140,7 @@ def test_an_object_with_a_buffer_is_not_plain_data():
     ],
 )
 def test_a_subclass_of_a_container_is_stored_as_a_plain_one(value, plain):
-    assert [write(place, NESTING) for place in places_of(value)] == [*map(encode_value, places_of(plain))]
+    assert [write_payload(place) for place in places_of(value)] == [*map(encode_value, places_of(plain))]
 
 
 SUBCLASSES = """

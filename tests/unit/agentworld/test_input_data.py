@@ -101,7 +101,7 @@ def test_a_frame_does_not_round_long_floats():
         (nx.grid_2d_graph(1, 2), {"0,0": {"links": ["0,1"]}, "0,1": {"links": ["0,0"]}}),
         (
             nx.MultiDiGraph([(0, 1, {"w": 2}), (0, 1, {})]),
-            {"0": {"edges": [{"w": 2}, {}], "links": ["1", "1"]}, "1": {"edges": [], "links": []}},
+            {"0": {"links": ["1", "1"], "edges": [{"w": 2}, {}]}, "1": {"links": [], "edges": []}},
         ),
         (nx.DiGraph([(0, 1, {"w": 2})]).adj, {"0": {"1": {"w": 2}}, "1": {}}),
         (nx.MultiGraph([(0, 1), (0, 1)]).edges, {"0,1,0": {}, "0,1,1": {}}),

@@ -152,7 +152,8 @@ def test_a_subclass_cannot_be_stored_but_can_be_sent(tmp_path, mode):
         for place in ("state", "row"):
             with pytest.raises(RuleFailed, match=f"TypeError: .*{name}"):
                 world.agent("ada").act("odd.store", name=name, place=place)
-        expected = "[1, 2]" if name in ("Point", "Names") else "{'b': 1, 'a': 1}"
+    for name in ("Counter", "OrderedDict", "defaultdict", "Point"):
+        expected = "[1, 2]" if name == "Point" else "{'b': 1, 'a': 1}"
         assert repr(world.agent("ada").act("odd.send", name=name).results["odd"]) == expected
         assert repr(world.events("odd.sent")[-1].data["it"]) == expected
     world.verify()

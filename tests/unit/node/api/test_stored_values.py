@@ -23,7 +23,7 @@ from tests.unit.node.running import RunningNode, get, memory_world
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_nodejs]
 
 READER = """
-import { contentId, follow, Prover, rows, toJson } from "agent-world";
+import { follow, Prover, rows, toJson } from "agent-world";
 for await (const [key, row] of rows({ gateway, module: "shelf", table: "boxes" })) {
   const proven = await new Prover(genesisHash, gateway).value(`row/shelf/boxes/${key}`);
   console.log(toJson(row));
@@ -50,7 +50,7 @@ async def play(node: RunningNode, model: Model, count: int) -> list[Any]:
         assert repr(await client.module_state("shelf")) == repr(model.state)
         assert repr(await client.rows("shelf", "boxes")) == repr(model.boxes)
         assert repr((await ada.view())["views"]["shelf"]) == repr(document(model.view))
-        assert repr([event.data async for event in ada.events("shelf.*", start=first, to=node.height)]) == repr(events)
+        assert repr([event.data async for event in ada.events(first, kind="shelf.*", to=node.height)]) == repr(events)
     return events
 
 
