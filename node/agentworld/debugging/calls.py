@@ -14,7 +14,7 @@ from typing import Any
 
 from agentworld.debugging.observing import Observer
 from agentworld.modules import ScriptSource
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value, encode_ordered, encode_value
 from agentworld_core.messages import WorldEvent
 from agentworld_core.world.modules.output import kinds_of
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, Sandbox, SandboxWrapper
@@ -51,7 +51,7 @@ class FirstPass(SandboxWrapper):
         if given.get("event"):
             event: Any = decode_value(given["event"], limit=len(call.input))
             event["event_id"] = self._recorded_id(event["event_id"])
-            call = replace(call, input=encode_value({**given, "event": encode_value(event)}))
+            call = replace(call, input=encode_value({**given, "event": encode_ordered(event)}))
         try:
             result = self._sandbox.call(call)
         except CallFailed as failure:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from agentworld.debugging.deployed_code import has_source, inherit_parameters, is_copy
 from agentworld.debugging.results import LocalFile
+from agentworld.debugging.stored_order import Patterns
 from agentworld.embedded_source import read_entry
 from agentworld.migration_runs import ModuleMigrations
 from agentworld.modules import LoadedModule, ScriptSource, build_module, build_quietly, load_modules
@@ -19,11 +20,12 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.genesis_modules import install_modules, with_new_version
+from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.provenance import is_built_differently, release_of
-from agentworld_core.world.modules.sandbox import sections_of
+from agentworld_core.world.modules.sandbox import initial_state, sections_of
 from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
-from agentworld_core.world.state import StateDraft
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft, read_rules
 from agentworld_core.world.tree import Tree
 
 Files = Path | str | Iterable[Path | str | ScriptSource]
@@ -47,7 +49,8 @@ class Replacement(NamedTuple):
 class LocalRules:
     """The files that the user has chosen. They are read now, and built when they are first needed.
 
-    A file with the deployed source runs as the deployed module. With ``rebuilds``, it runs as this release builds it.
+    A file with the deployed source runs as the deployed module. With ``rebuilds``, it runs as this release builds it,
+    and stores values as the newest protocol version does.
     """
 
     def __init__(self, files: Files = (), parameters: Mapping[str, object] | None = None, *, rebuilds: bool = False):
@@ -66,6 +69,8 @@ class LocalRules:
         """The notes of all comparisons so far, as an ordered set for each file and status."""
         self.deleted_migrations: dict[str, dict[str, ModuleMigrations]] = {}
         """By module id and name, the code of each finished migration that a file relies on but no longer has."""
+        self.patterns: Patterns = {}
+        """The order and the tuples that the files have given to values in the reruns so far."""
         self._latest: tuple[ModuleTable | None, list[Replacement]] | None = None
 
     def compare(self, tree: Tree) -> list[Replacement]:
@@ -83,6 +88,20 @@ class LocalRules:
                 self.notes[item.file].update(dict.fromkeys(item.notes))
             self._latest = table, replacements
         return self._latest[1]
+
+    def find_newly_ordered(self, tree: Tree, replacements: Iterable[Replacement]) -> dict[str, bytes]:
+        """Return the encoded ``start`` of each script that keeps order, unlike the module that it replaces, by id."""
+        version = read_rules(tree)
+        return {
+            item.file.module_id: initial_state(item.module.code)
+            for item in replacements
+            if item.script and item.deployed and not _keeps_order(item.deployed, version)
+            if _keeps_order(item.module, MAX_PROTOCOL_VERSION if self._rebuilds else version)
+        }
+
+
+def _keeps_order(module: GenesisModule, version: int) -> bool:
+    return parse_manifest(manifest_of(module, "modules")).keeps_order(version)
 
 
 def refuse_copies(replacements: Collection[Replacement]) -> None:

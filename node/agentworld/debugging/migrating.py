@@ -15,7 +15,7 @@ from agentworld.debugging.outcomes import decode_or_keep
 from agentworld.debugging.results import Caveat, is_progress
 from agentworld.migration_runs import MAX_CALLS, ModuleMigrations, Watcher, find_migrations, list_finished
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.sandbox import CallFailed, Sandbox
 from agentworld_core.world.modules.state_records import ModuleStateRecord, RowRecord
 from agentworld_core.world.state import read_meta
 from agentworld_core.world.tree import Tree
@@ -71,12 +71,14 @@ def plan_conversions(tree: Tree, items: Iterable[Replacement], rules: LocalRules
     return planned
 
 
-def migrate(tree: Tree, conversions: Iterable[Conversion], *, watch: Watcher | None = None) -> list[Tree]:
+def migrate(
+    tree: Tree, conversions: Iterable[Conversion], *, watch: Watcher | None = None, sandbox: Sandbox | None = None
+) -> list[Tree]:
     """Return a state as it is, and after each of some migrations. Raises InvalidField if one of them fails."""
     stages = [tree]
     for module_id, name, code, is_deleted in conversions:
         try:
-            if (converted := code.run(stages[-1], name, watch=watch)) is not None:
+            if (converted := code.run(stages[-1], name, watch=watch, sandbox=sandbox)) is not None:
                 stages.append(converted)
                 continue
             problem = f"did not finish in {MAX_CALLS} calls"

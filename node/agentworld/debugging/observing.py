@@ -20,12 +20,15 @@ from agentworld.emulation.rewriting import compile_tree
 from agentworld.modules import ScriptSource
 from agentworld.native import RULE_ERRORS, WorldScript, decode_input, name_files, running
 from agentworld.values import reading
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value, encode_nested, encode_ordered
+from agentworld_core.values import AS_GIVEN, ITEMS_AS_GIVEN, Order
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall
 
 MAX_PRINTED_CHARACTERS = 65_536
 _MAX_ITERATIONS = 200_000
 _COUNTER = "<count iteration>"
+_OUTPUT = Order(parts={"rows": ITEMS_AS_GIVEN}, rest=AS_GIVEN)
+"""The order of the fields of an output and of its rows has no effect, unlike that within their values."""
 
 
 class OutOfFuel(BaseException):
@@ -112,8 +115,9 @@ def _is_exhaustion(failure: CallFailed) -> bool:
 
 def _is_same_output(output: dict[str, Any], result: CallResult) -> bool:
     if "new_state" in output:
-        output["new_state"] = encode_value(output["new_state"])
-    return output == decode_value(result.output, limit=len(result.output))
+        output["new_state"] = encode_ordered(output["new_state"])
+    expected = decode_value(result.output, limit=len(result.output))
+    return encode_nested(output, _OUTPUT) == encode_nested(expected, _OUTPUT)
 
 
 def _end_in_script(error: BaseException, files: Container[Path]) -> BaseException:
