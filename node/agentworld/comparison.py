@@ -22,7 +22,14 @@ from agentworld_core.codec import decode_value, encode_ordered, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, with_fuel_limit
-from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
+from agentworld_core.world.modules.manifest import (
+    ORDER_EXPORT,
+    POST_ACTION,
+    POST_EVENT,
+    REDUCER,
+    SYSTEM_LIMITS,
+    ModuleManifest,
+)
 from agentworld_core.world.modules.output import ACTION, OutputParser, Trigger
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
@@ -32,7 +39,7 @@ from agentworld_util.extras import how_to_install
 
 _MANIFEST = ModuleManifest(
     module_id="rules", name="", version="", kind=REDUCER, role="", wasm_hash="",
-    exports=(), subscriptions=(), required_caps=(), limits=SYSTEM_LIMITS,
+    exports=(ORDER_EXPORT,), subscriptions=(), required_caps=(), limits=SYSTEM_LIMITS,
 )  # fmt: skip
 """A manifest with the system limits, against which a rule's output is validated as a world would validate it."""
 
