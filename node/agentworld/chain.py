@@ -42,13 +42,15 @@ class MemoryChain:
         self.blocks: list[tuple[BlockBundle, tuple[WorldEvent, ...], tuple[Receipt, ...]]] = []
         self.rule_listeners: list[Callable[[], None]] = []
         """The functions to call after a block that changes the active modules or the protocol version."""
+        self.cursors: dict[object, int] = {}
+        """The next height of each open stream of events. A chain that drops old blocks keeps these."""
         self._signer = signer
         self._waiters: list[asyncio.Future[None]] = []
         self._replayed: tuple[int, Tree] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         # Tasks that wait for the next block belong to the original chain, so a copy starts without them.
-        return {**vars(self), "_waiters": [], "rule_listeners": [], "_replayed": None}
+        return {**vars(self), "_waiters": [], "rule_listeners": [], "cursors": {}, "_replayed": None}
 
     def state_at(self, height: int | None) -> Tree:
         """Return the state after the block at ``height``. None means the newest block, and 0 means the genesis.
@@ -133,11 +135,11 @@ class MemoryChain:
         )
         return error
 
-    async def grown(self) -> None:
-        """Wait until the next block is committed."""
+    def grown(self) -> asyncio.Future[None]:
+        """Return a future that is completed when the next block is committed."""
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
-        await waiter
+        return waiter
 
     def _commit_block(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
         """Commit one block with as many of the actions as fit, and wake the tasks that wait for it."""

@@ -11,7 +11,10 @@ from typing import Any
 
 from agentworld.chain import MemoryChain
 from agentworld.event_index import EventIndex
+from agentworld.timing.busy_loops import BusyLoops
+from agentworld.timing.timekeeper import Timekeeper
 from agentworld.views import cached_description
+from agentworld_client.deadlines import is_reached
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.formats.entry_limit import warn_if_cut
 from agentworld_client.formats.json_format import document, events_document, receipt_document
@@ -35,6 +38,8 @@ from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, split_modules
 from agentworld_core.world.actions import AGENT_REGISTER
+from agentworld_core.world.modules.module_table import last_beat
+from agentworld_core.world.state import read_clock
 from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
@@ -62,6 +67,9 @@ class MemoryGateway(GatewayClient):
         self._waiting: list[tuple[ActionEnvelope, asyncio.Future[_Outcome]]] = []
         self._registering = set[str]()  # the agents whose registration is waiting
         self._events = EventIndex(chain)
+        self._latest_document: dict[str, Any] = {"height": 0}
+        self.timekeeper = Timekeeper(chain)
+        self._busy_loops = BusyLoops(chain, self.timekeeper)
 
     def __repr__(self) -> str:
         return f"<MemoryGateway of {self._chain.state.world_id!r}>"
@@ -87,6 +95,7 @@ class MemoryGateway(GatewayClient):
     async def state(self, key: str, *, proof: bool = False) -> dict[str, Any]:
         if proof:
             raise NotAvailable("an in-process world does not provide state proofs")
+        self._busy_loops.check_read(key)
         data = self._chain.state.tree.get(key.encode())
         if data is None:
             return {"key": key, "found": False}
@@ -97,6 +106,7 @@ class MemoryGateway(GatewayClient):
     ) -> list[dict[str, Any]]:
         if height is not None and height > self._chain.state.height:
             raise NotAvailable(f"the newest height is {self._chain.state.height}", field="height", value=height)
+        self._busy_loops.check_read(prefix + after)
         entries = list(islice(self._chain.state_at(height).items(prefix.encode(), after=after.encode()), most))
         warn_if_cut(prefix, count=len(entries), most=most, after=after)
         return [
@@ -118,22 +128,40 @@ class MemoryGateway(GatewayClient):
         wanted: EventFilter = EVERYTHING,
     ) -> AsyncIterator[dict[str, Any]]:
         height = self._chain.state.height + 1 if start is None else max(start, 1)
-        while to is None or height <= to:
-            await self._wait_for_height(height)
-            block = wanted.block(events_document(*self._chain.blocks[height - 1]))
-            if block is not None:
-                yield block
-            height += 1
+        cursor, subject = object(), _describe_events(wanted)
+        self._busy_loops.check_read(subject)
+        try:
+            while to is None or height <= to:
+                self._chain.cursors[cursor] = height
+                while height > self._chain.state.height:
+                    await self.timekeeper.wait_for_block(subject)
+                block = self._select_events(height, wanted, is_shared=to is None)
+                height += 1
+                if block is not None:
+                    self._chain.cursors[cursor] = height
+                    self.timekeeper.note_progress()
+                    yield block
+        finally:
+            self._chain.cursors.pop(cursor, None)
+
+    def _select_events(self, height: int, wanted: EventFilter, *, is_shared: bool) -> dict[str, Any] | None:
+        """Return the matching part of a block's document. ``is_shared`` means that all agents may be reading it."""
+        if not is_shared:
+            return wanted.block(events_document(*self._chain.blocks[height - 1]))
+        if self._latest_document["height"] != height:
+            self._latest_document = events_document(*self._chain.blocks[height - 1])
+        block: dict[str, Any] | None = document(wanted.block(self._latest_document))  # the caller may change this copy
+        return block
 
     async def _list_events(self, wanted: EventFilter, start: int, last: int) -> tuple[list[dict[str, Any]], int]:
         last = min(last, start + MAX_PAGE_BLOCKS - 1)
         return [block async for block in self.events(start, to=last, wanted=wanted)], last + 1
 
     async def player_world(self, after: int | None = None, wait_s: float = 0) -> dict[str, Any]:
-        if after is not None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
-                    await self._wait_for_height(after + 1)
+        if after is None or wait_s <= 0:
+            self._busy_loops.check_read("the world")
+        else:
+            await self._poll(lambda: self._chain.state.height > after, wait_s, subject=f"a block after {after}")
         state = self._chain.state
         return world_document(
             state.tree,
@@ -147,12 +175,25 @@ class MemoryGateway(GatewayClient):
             description=await self._description(),
         )
 
+    async def _wait_for_clock(self, clock_ms: int) -> None:
+        while True:
+            tree = self._chain.state.tree
+            if is_reached(clock_ms, now_ms=read_clock(tree), has_beats=last_beat(tree) is not None):
+                break
+            self.timekeeper.note_progress()  # each beat brings the end closer
+            await self.timekeeper.wait_for_block(f"clock_ms {clock_ms}")
+        self._busy_loops.check_read(f"clock_ms {clock_ms}, which has passed,")
+
     @contextmanager
     def watching_rules(self, listener: Callable[[], None]) -> Iterator[None]:
-        """Call ``listener`` after each block that may have changed the description of the world."""
+        """Call ``listener`` after each block that may have changed the description of the world.
+
+        The MCP server does this while it runs. It cannot tell when a model is thinking, so time is held meanwhile.
+        """
         self._chain.rule_listeners.append(listener)
         try:
-            yield
+            with self.timekeeper.holding():
+                yield
         finally:
             self._chain.rule_listeners.remove(listener)
 
@@ -160,6 +201,9 @@ class MemoryGateway(GatewayClient):
         self, agent: SigningAgent, route: str, query: Mapping[str, str] | None = None, *, wait_s: float = 0
     ) -> dict[str, Any]:
         requester, state, query = Requester(agent.actor_id, agent.signer.public_key), self._chain.state, query or {}
+        self.timekeeper.join()
+        if wait_s <= 0:
+            self._busy_loops.check_read(f"the {route} of {agent.actor_id}")
         if route.startswith("actions/"):
             return self._own_receipt(requester, route.removeprefix("actions/"))
         if route == "agent":
@@ -195,12 +239,15 @@ class MemoryGateway(GatewayClient):
     ) -> dict[str, Any]:
         """Return a page of an agent's events, after waiting up to ``wait_s`` seconds for the first one."""
         page = self._read_page(agent_id, start, ends)
+
+        def has_news() -> bool:
+            nonlocal page
+            if page["height"] < page["next"] <= self._chain.state.height:
+                page = self._read_page(agent_id, page["next"], ends)
+            return bool(page["events"] or page["next"] <= page["height"])
+
         if wait_s > 0:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(wait_s, MAX_POLL_SECONDS)):
-                    while not page["events"] and page["next"] > page["height"]:
-                        await self._wait_for_height(page["next"])
-                        page = self._read_page(agent_id, page["next"], ends)
+            await self._poll(has_news, wait_s, subject=f"an event that {agent_id} may see")
         return page | {"height": self._chain.state.height}
 
     def _read_page(self, agent_id: str, start: int, ends: tuple[int, int] | None) -> dict[str, Any]:
@@ -210,9 +257,18 @@ class MemoryGateway(GatewayClient):
         events, omitted = self._events.read(agent_id, range(max(start, 1), stop), ends=ends)
         return {"events": events, "next": stop, "height": height} | ({"omitted": omitted} if omitted else {})
 
-    async def _wait_for_height(self, height: int) -> None:
-        while height > self._chain.state.height:
-            await self._chain.grown()
+    async def _poll(self, has_news: Callable[[], bool], wait_s: float, *, subject: str) -> None:
+        """Wait for news, for at most ``wait_s`` seconds of the world's time or of real time."""
+        seconds = min(wait_s, MAX_POLL_SECONDS)
+        end_ms = self._chain.state.time_ms + seconds * 1000
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not has_news():
+                    # If the program moves the time itself, it may go on to cause the news within the real time.
+                    if self._chain.state.time_ms >= end_ms and self.timekeeper.has_beaten:
+                        return
+                    await self.timekeeper.wait_for_block(subject, is_poll=True)
+                self.timekeeper.note_progress()
 
     async def _post(
         self,
@@ -221,6 +277,9 @@ class MemoryGateway(GatewayClient):
     ) -> list[dict[str, Any]]:
         """Queue actions for the next block, and return a receipt or a rejection for each one after the commit."""
         loop = asyncio.get_running_loop()
+        self._busy_loops.check_actions([action.actor_id for action in actions])
+        self.timekeeper.join()
+        self.timekeeper.note_progress()
         registering = {
             action.actor_id
             for action in actions
@@ -265,6 +324,11 @@ class MemoryGateway(GatewayClient):
 
     async def _request(self, method: str, path: str, **_: object) -> bytes:
         raise NotAvailable(f"an in-process world does not support {method} {path}")
+
+
+def _describe_events(wanted: EventFilter) -> str:
+    kinds = f"the event {' or '.join(wanted.kinds)}" if wanted.kinds else "an event"
+    return kinds if wanted.agent is None else f"{kinds} about {wanted.agent}"
 
 
 def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:

@@ -20,6 +20,7 @@ from agentworld_client.access.projects import (
 )
 from agentworld_client.connection.exactly_once import find_unknown_outcome
 from agentworld_client.connection.transport import MIN_BACKOFF_SECONDS
+from agentworld_client.deadlines import parse_clock_time
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient, find_key, keeping_order
@@ -141,6 +142,16 @@ class ConnectedAgent:
     async def view(self) -> dict[str, Any]:
         """Return this agent's current observation. ``views`` has the result of each module's view, by module id."""
         return await self.player.view()
+
+    async def wait_until(self, clock_ms: int) -> None:
+        """Wait for the first block at which the world's clock shows ``clock_ms`` or later, such as a rule's deadline.
+
+        The rules have then seen that time. ``view()["clock_ms"]`` is the clock at the latest block. The wait includes
+        any pause of the world, and its precision is one beat.
+
+        Raises EndlessWait if the world has no beats, and Unsupported below protocol version 8.
+        """
+        await self.client._wait_for_clock(parse_clock_time(clock_ms))  # noqa: SLF001 - not public API
 
     async def leave(self) -> Receipt:
         """Remove the agent from the world and return the receipt. ``register`` brings the agent back.

@@ -21,7 +21,14 @@ from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
 from agentworld_util.redaction import without_credentials
 
-__all__ = ["ActionNotTaken", "GatewayError", "GatewayUnreachable", "OutcomeUnknown", "VerificationFailed"]
+__all__ = [
+    "ActionNotTaken",
+    "EndlessWait",
+    "GatewayError",
+    "GatewayUnreachable",
+    "OutcomeUnknown",
+    "VerificationFailed",
+]
 
 
 class GatewayError(AgentWorldError):
@@ -96,6 +103,12 @@ class OutcomeUnknown(TimedOut):
     def __init__(self, message: str, *, action: ActionEnvelope):
         super().__init__(message, field="action_id", value=action.action_id, remedy=self._REMEDY)
         self.action = action
+
+
+class EndlessWait(AgentWorldError):
+    """An agent waits for something that cannot happen, such as a deadline in a world without beats."""
+
+    code: ClassVar[str] = "endless_wait"
 
 
 class VerificationFailed(AgentWorldError):

@@ -20,6 +20,7 @@ from agentworld_core.signing import Ed25519Signer, Signer, key_id_of, verify_byt
 from agentworld_core.world.actions import banned_error
 from agentworld_core.world.agent_keys import WRONG_KEY as WRONG_KEY  # noqa: PLC0414 - clients import it from here
 from agentworld_core.world.agent_keys import read_registration
+from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.state import AgentCount, LeftRecord, NonceWindow, read_clock, read_rules, start_positions
 from agentworld_core.world.tree import Tree
 
@@ -199,6 +200,7 @@ def world_document(
         "clock_ms": clock_ms,
         "clock_now_ms": clock_now_ms,
         "clock_rate": clock_rate,
+        "has_beats": last_beat(tree) is not None,
         "paused": paused,
         "description": visible_description(description),
     }

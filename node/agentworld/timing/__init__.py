@@ -1,0 +1,1 @@
+"""Let time pass in an in-process world while its connected agents wait."""
