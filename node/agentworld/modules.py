@@ -17,7 +17,7 @@ from agentworld_client.governance.compiled_modules import is_script, read_compil
 from agentworld_client.scripts.build_warnings import BuildWarning, issue_warnings
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module, manifest_of
+from agentworld_core.messages import MAX_GENESIS_MODULES, GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.provenance import have_same_source
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
@@ -107,7 +107,7 @@ def build_quietly(module: ScriptSource, *, native: bool) -> tuple[GenesisModule,
         return _build_cached(module.path, module.source, tuple(sorted(module.imports.items())), native=native)
 
 
-@functools.lru_cache(maxsize=16)
+@functools.lru_cache(maxsize=MAX_GENESIS_MODULES)  # or each run of a sweep would build all scripts again
 def _build_cached(
     path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool
 ) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:
@@ -116,10 +116,6 @@ def _build_cached(
 
     found: list[BuildWarning] = []
     code, manifest = build_script(path.name, source, beside=dict(imports), native=native, report=found.extend)
-    if len(code) > MAX_GENESIS_MODULE_BYTES:
-        message = f"builds to a module of {len(code)} bytes, but the limit for a genesis is {MAX_GENESIS_MODULE_BYTES}"
-        remedy = "pass large data as World(..., rows=...), or create it in a rule, instead of a parameter or start()"
-        raise InvalidField(message, field=path.name, remedy=remedy)
     return genesis_module(manifest, code), tuple(found)
 
 

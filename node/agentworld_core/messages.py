@@ -206,7 +206,7 @@ class Genesis:
     directory: Directory  #: directory of epoch 1
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
     #: modules that are active from block 1, sorted by id, followed by the [initial state](wire-format.md#genesis)
-    modules: Annotated[tuple[GenesisModule, ...], items_up_to(MAX_GENESIS_MODULES)] = ()
+    modules: Annotated[tuple[GenesisModule, ...], items_up_to(MAX_GENESIS_ENTRIES)] = ()
 
 
 @message(10, "batch", keeps_encoding=True)
@@ -470,11 +470,14 @@ class Actions:
 # and the genesis hash covers both the manifests and the code.
 
 MAX_GENESIS_MODULES = 64
+MAX_GENESIS_ENTRIES = MAX_GENESIS_MODULES + 18
+"""The limit for the modules together with the pieces of an initial state."""
 MAX_MANIFEST_BYTES = 8 * 1024
+MAX_CODE_BYTES = 4 * 1024 * 1024
 MAX_GENESIS_MODULE_BYTES = 896 * 1024
-"""The limit for the code and manifests of all modules together.
+"""The limit for the code and manifests of all modules together, so that the genesis fits in a ConfigMap (1 MiB).
 
-The genesis, including its directory, must fit in a ConfigMap (1 MiB).
+From protocol version 8, a genesis that no ConfigMap stores can have as much code as a running world.
 """
 
 
@@ -484,7 +487,7 @@ class GenesisModule:
 
     #: the module's [manifest](modules.md#manifest), encoded as schemaless data
     manifest_cbor: Annotated[bytes, bytes_up_to(MAX_MANIFEST_BYTES)]
-    code: Annotated[bytes, bytes_up_to(MAX_GENESIS_MODULE_BYTES)]  #: WebAssembly binary
+    code: Annotated[bytes, bytes_up_to(MAX_CODE_BYTES)]  #: WebAssembly binary
 
 
 def genesis_module(manifest: Mapping[str, Value], code: bytes) -> GenesisModule:
@@ -507,8 +510,8 @@ def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
 #
 # The state is split into pieces, which follow the modules as pseudo-modules.
 
-GENESIS_LIMIT = 16 * 1024 * 1024
-"""The maximum size of a genesis in bytes. Without an initial state, a genesis is smaller than 1 MiB."""
+GENESIS_LIMIT = 80 * 1024 * 1024
+"""The maximum size of a genesis in bytes: 64 MiB of code, 15 MiB of state, the manifests and the directory."""
 
 _STATE_PIECE_MANIFEST = encode_value({"module_id": "first-state", "version": "0"})
 

@@ -37,7 +37,7 @@ from agentworld_client.scripts.build_warnings import BuildWarning, issue_warning
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import GenesisModule, genesis_module, manifest_of, split_modules
+from agentworld_core.messages import MAX_GENESIS_MODULES, GenesisModule, genesis_module, manifest_of, split_modules
 from agentworld_core.signing import Signer, add_signature
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.modules.sandbox import (
@@ -112,7 +112,7 @@ class _Trial(WorldScript):
 
 
 _templates: BoundedDict[Hashable, tuple[ScriptSource, GenesisModule, tuple[BuildWarning, ...]]] = BoundedDict(
-    max_size=16
+    max_size=MAX_GENESIS_MODULES
 )
 
 
@@ -171,7 +171,7 @@ def _create_stand_in(code: ScriptSource, built: ScriptSource, module: GenesisMod
     return _with_code(module, stand_in + _encode_custom(_MARK, mark))
 
 
-@functools.lru_cache(maxsize=32)
+@functools.lru_cache(maxsize=2 * MAX_GENESIS_MODULES)
 def _find_outline(path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...]) -> _Outline | None:
     """Run the top level of a script. Return None if it fails or takes long, and leave the error to the build."""
     try:

@@ -26,8 +26,8 @@ from agentworld_core.world.modules.state_records import CapabilityRecord, Effect
 from agentworld_core.world.state import AgentRecord, LeftRecord, StateDraft, WorldRecord, read_meta, remove_agent
 from agentworld_core.world.tree import Tree, tree_from_sorted
 
-MAX_PACKED_BYTES = GENESIS_LIMIT - 1024 * 1024
-"""The size limit of a compressed state in a genesis. It leaves room for the modules and the membership directory."""
+MAX_PACKED_BYTES = 15 * 1024 * 1024
+"""The size limit of a compressed state in a genesis."""
 MAX_STATE_BYTES = 64 * 1024 * 1024
 MAX_GOVERNORS = 4096
 

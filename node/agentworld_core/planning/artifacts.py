@@ -15,11 +15,13 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import FirstState, import_fork_state
+from agentworld_core.ledger.fork_state import MAX_PACKED_BYTES, FirstState, import_fork_state
 from agentworld_core.manifests.fields import InvalidManifest, read_spec
 from agentworld_core.manifests.genesis_spec import ArtifactSpec, GenesisSpec, ModuleSpec
 from agentworld_core.messages import (
     GENESIS_LIMIT,
+    MAX_CODE_BYTES,
+    MAX_GENESIS_MODULE_BYTES,
     GenesisModule,
     genesis_module,
     pieces_of,
@@ -36,6 +38,7 @@ ARTIFACT_LABEL = "agentworld.dev/artifact"
 
 MANIFEST_KEY = "manifest.json"
 MAX_MANIFEST_BYTES = 64 * 1024
+_MAX_FORK_BYTES = MAX_PACKED_BYTES + MAX_GENESIS_MODULE_BYTES
 _MODULES_FIELD = "spec.genesis.modules"
 _STATE_FIELD = "spec.genesis.state"
 
@@ -115,10 +118,24 @@ def resolve_modules(
     modules = tuple([module for _, module in sorted(loaded, key=lambda item: item[0])])
     if not problems:
         try:
-            check_size(modules, _MODULES_FIELD)
+            _check_room(modules, state)
         except InvalidField as error:
             problems.append(error)
     return ResolvedModules((*modules, *pieces_of(state)), tuple(problems))
+
+
+def _check_room(modules: Sequence[GenesisModule], state: bytes) -> None:
+    """Raise InvalidField if the modules are too large. A fork may exceed a ConfigMap, as its state does anyway."""
+    size = len(state) + sum(len(module.code) + len(module.manifest_cbor) for module in modules)
+    if not state:
+        check_size(modules, _MODULES_FIELD)
+    elif size > _MAX_FORK_BYTES:
+        raise InvalidField(
+            f"the state and the modules of a fork on nodes may have {_MAX_FORK_BYTES} bytes together",
+            field=_MODULES_FIELD,
+            value=f"{size} bytes",
+            remedy="fork with fewer modules, and add the others with `agentworld module publish`",
+        )
 
 
 def find_changed_artifacts(
@@ -185,7 +202,12 @@ def _load_module(
     source, key = _locate_artifact(spec.artifact, f"{field}.artifact", config_maps, sources)
     manifest_key = _find_manifest_key(source, key, f"{field}.artifact")
     code, manifest_field = source.files[key], f"{field}.artifact: {source.description}, {manifest_key}"
-    check_size([GenesisModule(b"", code)], f"{field}.artifact: {source.description}, {key}")
+    if len(code) > MAX_CODE_BYTES:
+        raise InvalidField(
+            f"exceeds the size limit of {MAX_CODE_BYTES} bytes for a module",
+            field=f"{field}.artifact: {source.description}, {key}",
+            remedy="strip debug sections",
+        )
     if len(source.files[manifest_key]) > MAX_MANIFEST_BYTES:
         raise InvalidField(f"exceeds the size limit of {MAX_MANIFEST_BYTES} bytes for a manifest", field=manifest_field)
     document = read_json(source.files[manifest_key], manifest_field)

@@ -17,7 +17,7 @@ from agentworld_client.source import Tip
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
-from agentworld_core.messages import BlockBundle, Directory, Genesis
+from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Genesis
 from agentworld_core.search_protocol import MAX_FOUND_BLOCKS
 from agentworld_node.ledger.blocks import (
     GENESIS,
@@ -59,7 +59,7 @@ class DataDirSource:
         genesis_hash = self._world.fact(GENESIS)
         if genesis_hash is None or self._world.tip() is None:
             raise NotFound("the data directory has no blocks yet", field="source", value=self.data_dir)
-        return decode(Genesis, await self.blob(genesis_hash), limit=RECORD_LIMIT)
+        return decode(Genesis, await self.blob(genesis_hash), limit=GENESIS_LIMIT)
 
     async def tip(self) -> Tip | None:
         """Return the height, hash and state root of the newest committed block, or None if there is none."""

@@ -22,7 +22,7 @@ from agentworld_core.errors import AgentWorldError, HashMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.snapshot import build_snapshot
-from agentworld_core.messages import Directory, Genesis
+from agentworld_core.messages import GENESIS_LIMIT, Directory, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.blocks import GENESIS, has_snapshot, put_bundle, read_block, read_bundle
@@ -226,7 +226,7 @@ class _Repairer:
         if self._genesis is not None or (stored_hash := world.fact(GENESIS)) is None:
             return self._genesis
         try:
-            return decode(Genesis, world.get(stored_hash), limit=RECORD_LIMIT)
+            return decode(Genesis, world.get(stored_hash), limit=GENESIS_LIMIT)
         except AgentWorldError:
             return None
 

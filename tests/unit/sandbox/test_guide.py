@@ -11,6 +11,7 @@ import pytest
 from agentworld_cli import json_values
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
+from agentworld_core.messages import MAX_CODE_BYTES
 from agentworld_core.world.modules import sandbox as structure
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallLimits, ModuleCall
@@ -47,7 +48,7 @@ def test_the_guide_states_the_actual_limits() -> None:
     for words in (
         f"at most {SYSTEM_LIMITS.max_gas:,}",
         f"at most {structure.MAX_MEMORY_BYTES >> 20} MiB",
-        f"larger than {structure.MAX_CODE_BYTES >> 20} MiB",
+        f"larger than {MAX_CODE_BYTES >> 20} MiB",
         f"{structure.MAX_FUNCTIONS:,} functions",
         f"{structure.MAX_FUNCTION_BYTES >> 10} KiB",
         f"{structure.MAX_LOCALS:,} locals",

@@ -12,7 +12,7 @@ import pytest
 import wasmtime
 
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules import sandbox as structure
+from agentworld_core.messages import MAX_CODE_BYTES
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, InvalidModule, ModuleCall
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox.engine import Engine
@@ -160,9 +160,9 @@ def test_code_that_is_not_of_type_bytes_is_refused(sandbox: WasmSandbox) -> None
 
 
 def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox: WasmSandbox) -> None:
-    padding = section(0, b"\1x" + bytes(structure.MAX_CODE_BYTES - len(module()) - 7))
+    padding = section(0, b"\1x" + bytes(MAX_CODE_BYTES - len(module()) - 7))
     at_limit = module() + padding
-    assert len(at_limit) == structure.MAX_CODE_BYTES
+    assert len(at_limit) == MAX_CODE_BYTES
     sandbox.check(at_limit, ENTRIES)
     refuse(sandbox, at_limit + section(0, b"\0"), "exceed")
 

@@ -46,13 +46,12 @@ AT_GENESIS = 0
 
 
 def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, inherited: Tree | None = None) -> None:
-    """Raise InvalidField unless the modules of a genesis are valid, sorted by id, and within the count and size limits.
+    """Raise InvalidField unless the modules of a genesis are valid, sorted by id, and not too many.
 
     ``inherited`` is the state that a forked world starts from.
     """
     if len(modules) > MAX_GENESIS_MODULES:
         raise InvalidField(f"must be at most {MAX_GENESIS_MODULES}", field=field, value=len(modules))
-    check_size(modules, field)
     previous_id = ""
     for index, module in enumerate(modules):
         manifest = check_module(module, f"{field}[{index}]", inherited=inherited)
@@ -63,7 +62,7 @@ def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, i
 
 
 def check_size(modules: Sequence[GenesisModule], field: str) -> None:
-    """Raise InvalidField if the total size of the modules exceeds the limit of a genesis document."""
+    """Raise InvalidField if the total size of the modules exceeds the limit of a genesis in a ConfigMap."""
     size = sum(len(module.code) + len(module.manifest_cbor) for module in modules)
     if size > MAX_GENESIS_MODULE_BYTES:
         raise InvalidField(
