@@ -7,8 +7,9 @@ from collections import Counter
 from pathlib import Path
 
 from agentworld_cli.json_values import parse, render
-from agentworld_core.codec import Value, decode_value, encode_value
+from agentworld_core.codec import Value, decode_value, encode_ordered, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
+from agentworld_core.values import ITEMS_AS_GIVEN, SORTED
 from agentworld_core.world.modules.state_reader import READABLE, StateReader
 from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
@@ -22,12 +23,15 @@ _FIELD = "--world"
 class StateFixture:
     """The state that a module can read in a local test call.
 
-    It is loaded from a JSON file, and is empty if there is none. The file is written when a call changes rows.
+    It is loaded from a JSON file, and is empty if there is none. The file is written when a call changes rows. With
+    ``keeps_order``, rows keep the order of their maps and their tuples.
     """
 
-    def __init__(self, file: Path | None):
+    def __init__(self, file: Path | None, *, keeps_order: bool):
         self._file = file
-        values = parse(read_file(file, field=_FIELD), field=_FIELD) if file is not None and file.exists() else {}
+        self._encode_row = encode_ordered if keeps_order else encode_value
+        text = read_file(file, field=_FIELD) if file is not None and file.exists() else "{}"
+        values = parse(text, field=_FIELD, order=ITEMS_AS_GIVEN if keeps_order else SORTED)
         if not isinstance(values, dict):
             raise InvalidField(
                 "must be a JSON object with state keys such as agent/ada and row/town/players/ada", field=_FIELD
@@ -46,6 +50,7 @@ class StateFixture:
             match key.split("/"), value:
                 case ["row", module, table, _, *_], _:
                     sizes[module, table] += 1
+                    state[key] = self._encode_row(value)
                 case ["agent", name], {"position": [int(), int()] as position}:
                     state[NearRecord.key(NearRecord.cell(position), name).decode()] = encode_value(position)
                 case [word, _, *_], _ if word in READABLE and word not in ("agent", "row"):
@@ -68,7 +73,8 @@ class StateFixture:
                 case _:
                     raise InvalidField("must set ctx.module_id to the module that owns the rows", field="--input")
             values = {key: value for key, value in {**self._values, **changed}.items() if value is not None}
-            write_atomically(self._file, json.dumps(render(values), indent=2, ensure_ascii=False).encode() + b"\n")
+            text = json.dumps(render(values, marks_tuples=True), indent=2, ensure_ascii=False)
+            write_atomically(self._file, text.encode() + b"\n")
         except MalformedEncoding as error:
             raise InvalidField("is not a map, so the module that owns the rows is unknown", field="--input") from error
         except OSError as error:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from agentworld_client.formats.json_format import document
+from agentworld_client.formats.key_order import ORDER_FIELD, find_reordering
 from agentworld_core.text_pairs import count_common, shorten_pair
 
 ABSENT: Any = object()
@@ -14,6 +15,7 @@ ABSENT: Any = object()
 
 _SHORT_LIST_LENGTH = 60
 """A list with at most this many characters, such as a position, is easier to read as a whole than item by item."""
+_encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def describe_change(path: str, before: Any, after: Any, *, limit: int | None = None) -> Iterator[str]:
@@ -25,11 +27,17 @@ def describe_change(path: str, before: Any, after: Any, *, limit: int | None = N
         for name in before | after:
             field = field_path(path, name)
             yield from describe_change(field, before.get(name, ABSENT), after.get(name, ABSENT), limit=limit)
+        if orders := find_reordering(before, after):
+            yield _format_line(f"{path} {ORDER_FIELD}".lstrip(), *map(format_json, orders), limit=limit)
         return
     old, new = format_json(before), format_json(after)
     if old == new:
         return
-    if isinstance(before, list) and isinstance(after, list) and max(len(old), len(new)) > _SHORT_LIST_LENGTH:
+    if (
+        type(before) is type(after)
+        and isinstance(before, list | tuple)
+        and max(len(old), len(new)) > _SHORT_LIST_LENGTH
+    ):
         yield from _describe_items(path, before, after, limit=limit)
     else:
         yield _format_line(path, old, new, limit=limit)
@@ -40,7 +48,7 @@ def field_path(path: str, name: str) -> str:
     return name if not path and name.isidentifier() else f"{path}[{format_json(name)}]"
 
 
-def _describe_items(path: str, before: list[Any], after: list[Any], *, limit: int | None) -> Iterator[str]:
+def _describe_items(path: str, before: Sequence[Any], after: Sequence[Any], *, limit: int | None) -> Iterator[str]:
     """Yield the changed items of a list, or the replaced slice if its length has changed."""
     if len(before) == len(after):
         for index, (old, new) in enumerate(zip(before, after, strict=True)):
@@ -59,5 +67,14 @@ def _format_line(path: str, old: str, new: str, *, limit: int | None) -> str:
 
 
 def format_json(value: Any) -> str:
-    """Format a value as one line of JSON, in which a string cannot imitate a number or another line."""
-    return "(absent)" if value is ABSENT else json.dumps(document(value), ensure_ascii=False)
+    """Format a value as one line of JSON, in which a string cannot imitate a number or another line.
+
+    A tuple is in parentheses, because a rule can tell it from a list.
+    """
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{format_json(key)}: {format_json(item)}" for key, item in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(format_json, value))}]"
+    if isinstance(value, tuple):
+        return f"({', '.join(map(format_json, value))}{',' if len(value) == 1 else ''})"
+    return "(absent)" if value is ABSENT else _encode(document(value))

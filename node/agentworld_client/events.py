@@ -102,7 +102,7 @@ def concerned(kind: str, payload: Mapping[str, Any], actor: str | None = None) -
         emitted = payload["payload"]
         values = [*emitted.values()] if isinstance(emitted, dict) else [emitted]  # top-level field names are not ids
         for value in values:  # breadth-first: the list grows during the loop
-            if isinstance(value, dict | list):
+            if isinstance(value, dict | list | tuple):
                 values += [*value, *value.values()] if isinstance(value, dict) else value
         candidates += values
     return {name for name in candidates if isinstance(name, str) and len(name) <= _MAX_ID_LENGTH}

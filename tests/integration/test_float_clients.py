@@ -35,13 +35,13 @@ def sail(state, action, speed: float, drag: float = 0.5):
 
 
 @contextlib.asynccontextmanager
-async def sea(folder: Path) -> AsyncIterator[str]:
-    """Run a world with the rules above, and yield the URL of its gateway."""
+async def sea(folder: Path, rules: str = RULES) -> AsyncIterator[str]:
+    """Run a world with one module, and yield the URL of its gateway."""
     modules = [
         {"moduleId": "sea", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "sea", "key": "a.wasm"}}}
     ]
     async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("sea.py", RULES.encode())
+        code, manifest = build_script("sea.py", rules.encode())
         beside = folder / "manifests" / "sea"
         beside.mkdir()
         (beside / "a.wasm").write_bytes(code)

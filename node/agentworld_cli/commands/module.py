@@ -35,9 +35,10 @@ from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncod
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
 from agentworld_core.text_input import decode_text
+from agentworld_core.values import AS_GIVEN, EVENT_PAYLOAD, SORTED, Order
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import AT_GENESIS
-from agentworld_core.world.modules.manifest import ENTRIES, FLOATS_EXPORT, REDUCER, SYSTEM_LIMITS
+from agentworld_core.world.modules.manifest import ENTRIES, FLOATS_EXPORT, ORDER_EXPORT, REDUCER, SYSTEM_LIMITS
 from agentworld_core.world.modules.output import split_batch_output
 from agentworld_core.world.modules.parsing import expect_version
 from agentworld_core.world.modules.sandbox import (
@@ -197,21 +198,23 @@ def run_module(
 ) -> Answer:
     """Call a module once, and print its output and the fuel used, or the failure.
 
-    In JSON input, `{"$hex": "00ff"}` stands for bytes, and `{"$cbor": ...}` for the CBOR encoding of a value. The
-    --world file maps state keys to values, for example
+    In JSON input, `{"$hex": "00ff"}` stands for bytes, and `{"$cbor": ...}` for the CBOR encoding of a value. In the
+    state and in rows, `{"$tuple": [3, 4]}` stands for a tuple. The --world file maps state keys to values, for example
     `{"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold": 5}}`.
 
     Examples:
         agentworld module run counter.wasm --input input.json --state counter.state
     """
     code = read_code(file)
-    call_input, fixture = _read_input(input_file, state, entry, floats=_accepts_floats(code)), StateFixture(world)
+    floats, keeps_order = _declares(code, FLOATS_EXPORT), _declares(code, ORDER_EXPORT)
+    call_input = _read_input(input_file, state, entry, floats=floats, keeps_order=keeps_order)
+    fixture = StateFixture(world, keeps_order=keeps_order)
     result = _create_caller(code, fuel, fixture.reader())(entry, call_input)
     output = _decode_output(result.output)
     if state is not None:
         _save_state(state, result.output)
     fixture.save_rows(call_input, output)
-    output_json = render(output)
+    output_json = render(output, marks_tuples=True)
 
     def print_text() -> None:
         print_pairs("call", [("fuel used", result.fuel_used), ("output bytes", len(result.output))])
@@ -292,29 +295,34 @@ def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) ->
     return {"items": items, "answers": len(answers), "fuel_of_batch": batch_result.fuel_used, "fuel_of_calls": fuel}
 
 
-def _accepts_floats(code: bytes) -> bool:
+def _declares(code: bytes, export: str) -> bool:
     try:
-        check_exports(code, (FLOATS_EXPORT,))
+        check_exports(code, (export,))
     except InvalidModule:
         return False  # if the code has another fault, the call reports it
     return True
 
 
-def _read_input(file: Path, state: Path | None, entry: str = "", *, floats: bool = False) -> bytes:
+def _read_input(
+    file: Path, state: Path | None, entry: str = "", *, floats: bool = False, keeps_order: bool = False
+) -> bytes:
     """Return the encoded input of a call from a JSON or binary file, with the content of the ``state`` file added.
 
-    With ``floats``, the context tells the module that it may store floats, as in a new world.
+    With ``floats``, the context tells the module that it may store floats, as in a new world. ``keeps_order`` does
+    the same for the order of maps and for tuples.
     """
     content = read_file(file, field="--input")
     is_json = _is_json(file, content)
     if not is_json and state is None:
         return content
+    event_order = Order(parts={"payload": EVENT_PAYLOAD}, rest=SORTED)
+    order = Order(parts={"state": AS_GIVEN, "event": event_order}, rest=SORTED) if keeps_order else SORTED
     try:
-        value = parse(content, field="--input") if is_json else decode_value(content)
+        value = parse(content, field="--input", order=order) if is_json else decode_value(content)
     except MalformedEncoding as error:
         raise InvalidField(f"cannot be combined with --state: {error}", field="--input") from error
-    if floats and isinstance(value, dict) and isinstance(ctx := value.get("ctx"), dict):
-        ctx["floats"] = True
+    if isinstance(value, dict) and isinstance(ctx := value.get("ctx"), dict):
+        ctx.update({name: True for name, is_set in (("floats", floats), ("ordered", keeps_order)) if is_set})
     if state is not None:
         if not isinstance(value, dict):
             raise InvalidField("must be a map when --state is given", field="--input")

@@ -380,7 +380,8 @@ class DevSession:
         start = initial_state_fingerprint(module.script)
         if self._output is Output.json or start == source.start:
             return
-        if stored is not None and module_state(stored.state) != module_state(initial_state(module.code)):
+        # Dicts that differ only in their order are equal, so their texts are compared.
+        if stored is not None and repr(module_state(stored.state)) != repr(module_state(initial_state(module.code))):
             console.print(f"{source.module_id} keeps its current state; use --fresh to start over", style="dim")
         source.start = start
 

@@ -17,7 +17,7 @@ from agentworld_client.description import described_by, description_of
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.formats.json_format import document, receipt_document
 from agentworld_client.source import WorldSource
-from agentworld_core.codec import Value, decode, decode_value
+from agentworld_core.codec import Value, decode, decode_sorted
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, MalformedEncoding
 from agentworld_core.ledger.fork_state import (
@@ -63,7 +63,7 @@ class ExecutedAction:
 def _payload_of(action: ActionEnvelope) -> Value:
     """Return the decoded payload of an action, or its bytes if the world has refused them as malformed."""
     with suppress(MalformedEncoding):
-        return decode_value(action.payload_cbor)
+        return decode_sorted(action.payload_cbor)
     return action.payload_cbor
 
 

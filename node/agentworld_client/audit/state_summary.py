@@ -11,9 +11,10 @@ from typing import Any
 
 from agentworld_client.audit.history import chain_at
 from agentworld_client.events import module_state
-from agentworld_client.formats.json_format import document
+from agentworld_client.formats.json_format import stored_document
+from agentworld_client.formats.key_order import ORDER_FIELD, find_reordering
 from agentworld_client.source import WorldSource
-from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.codec import decode_value, encode_ordered
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import Tree
 
@@ -75,7 +76,7 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
                 part["more"] = True
                 break
             sides = {
-                side: document(value)
+                side: stored_document(value)
                 for side, value in zip(("one", "other"), pair, strict=True)
                 if value is not _ABSENT
             }
@@ -107,9 +108,11 @@ def _visible_value(key: bytes, data: bytes | None) -> Any:
 def _differences(one: Any, other: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any, Any]]:
     """Yield each path at which two values differ, with both values. Plain fields come before nested maps."""
     if isinstance(one, dict) and isinstance(other, dict):
-        for name in sorted(one | other, key=lambda name: (isinstance(one.get(name, other.get(name)), dict), name)):
+        for name in sorted(one | other, key=lambda name: isinstance(one.get(name, other.get(name)), dict)):
             yield from _differences(one.get(name, _ABSENT), other.get(name, _ABSENT), (*path, name))
-    elif one is _ABSENT or other is _ABSENT or encode_value(one) != encode_value(other):  # 1 == True in Python
+        if orders := find_reordering(one, other):
+            yield (*path, ORDER_FIELD), *orders
+    elif one is _ABSENT or other is _ABSENT or encode_ordered(one) != encode_ordered(other):  # 1 == True in Python
         yield path, one, other
 
 

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_core.codec import decode_value, encode
+from agentworld_core.codec import decode_sorted, encode
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Receipt, WorldEvent
@@ -34,10 +34,19 @@ def document(value: Any) -> Any:
     return value
 
 
+def stored_document(value: Any) -> Any:
+    """Convert a stored value like ``document``, but keep its tuples, so that a comparison can tell them from lists."""
+    if type(value) is dict:
+        return {key: stored_document(item) for key, item in value.items()}
+    if type(value) in (list, tuple):
+        return type(value)(map(stored_document, value))
+    return document(value)
+
+
 def payload_document(action: ActionEnvelope) -> Any:
     """Return an action's payload as JSON. An agent can sign any bytes, so one that is not valid CBOR becomes hex."""
     try:
-        return document(decode_value(action.payload_cbor))
+        return document(decode_sorted(action.payload_cbor))
     except MalformedEncoding:
         return action.payload_cbor.hex()
 

@@ -296,7 +296,8 @@ class Player:
         async with unread.lock:
             view = await self._observe()
             self._shown_view = shown = self._shown_view or view
-            if view is not None and shown is not None and any(view[part] != shown[part] for part in ("views", "rows")):
+            # Dicts that differ only in their order are equal, but a new ranking is news.
+            if view and shown and any(repr(view[part]) != repr(shown[part]) for part in ("views", "rows")):
                 return True
             if unread.public and not involving_me:
                 return True

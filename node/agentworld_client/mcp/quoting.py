@@ -11,6 +11,7 @@ import re
 import sys
 import unicodedata
 from collections.abc import Mapping
+from itertools import groupby
 from typing import Any
 
 from agentworld_client.events import Event
@@ -25,11 +26,10 @@ _INVISIBLE = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT
 """Words in the Unicode names of characters that Python considers printable, although they are invisible."""
 
 
-def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
+def quoted(value: Any, room: int = VALUE_CHARACTERS, kept: str = "") -> str:
     """Format a value as JSON-like text on one line, truncated to about ``room`` characters.
 
-    Strings are quoted and escaped. In a map, the entry with the key ``first`` is listed first, so that truncation does
-    not drop it.
+    Strings are quoted and escaped. A map keeps its order, and truncation does not drop its entry with the key ``kept``.
     """
     if isinstance(value, str):
         if len(value) <= max(room, 64) and not _NEEDS_ESCAPING.search(value):
@@ -40,16 +40,21 @@ def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
                 return f'"{text}"…'
             text += _escaped(character)
         return f'"{text}"'
-    if not isinstance(value, dict | list):
+    if not isinstance(value, dict | list | tuple):
         return str(value) if type(value) is int else json.dumps(value)
-    is_map, parts = isinstance(value, dict), list[str]()
-    for item in sorted(value, key=lambda name: name != first) if is_map else value:
+    is_map, texts = isinstance(value, dict), dict[Any, str]()
+    places: Any = value if is_map else range(len(value))
+    for place in sorted(places, key=lambda name: name != kept) if is_map else places:
         if room <= 0:
-            parts.append(f"{len(value) - len(parts)} more")
             break
-        name = f"{quoted(item, 0)}: " if is_map else ""
-        parts.append(name + quoted(value[item] if is_map else item, room - len(name) - 2, first))
-        room -= len(parts[-1]) + 2
+        name = f"{quoted(place, 0)}: " if is_map else ""
+        texts[place] = name + quoted(value[place], room - len(name) - 2, kept)
+        room -= len(texts[place]) + 2
+    parts = []
+    # Each gap is counted where it is, so that a model can tell its place in a queue.
+    for is_shown, group in groupby(places, key=texts.__contains__):
+        run = [*group]
+        parts += [texts[place] for place in run] if is_shown else [f"{len(run)} more"]
     return ("{%s}" if is_map else "[%s]") % ", ".join(parts)
 
 

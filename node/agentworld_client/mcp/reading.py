@@ -51,13 +51,16 @@ async def read_page(me: ConnectedAgent, description: Mapping[str, Any], *, table
 
 
 def _describe_module(view: Mapping[str, Any], module_id: str, *, begins: str, after: str) -> str:
-    """Describe a module's view or, if it has none, its state. A map is split into pages by its keys."""
+    """Describe a module's view or, if it has none, its state. A map is split into pages, in its order."""
     if module_id in view["failed_views"]:
         return describe_failed_view(module_id)
     value = (view["states"] | view["views"]).get(module_id)
     if not isinstance(value, dict):
         return f"{module_id}: {quoted_in_full(value)}"
-    keys = [key for key in sorted(value) if key.startswith(begins) and (key > after or not after)]
+    if after and after not in value:
+        raise ActionNotTaken("not_found", f"{module_id} has no such key now; call read again without after")
+    start = [*value].index(after) + 1 if after else 0
+    keys = [key for key in [*value][start:] if key.startswith(begins)]
     page, length = {}, 0
     for key in keys:
         page[key] = value[key]
@@ -66,7 +69,7 @@ def _describe_module(view: Mapping[str, Any], module_id: str, *, begins: str, af
             break
     lines = [f"{module_id}: {quoted_in_full(page)}"]
     if len(page) < len(keys):
-        lines.append(_continuation(f"There are {len(keys) - len(page)} more keys.", max(page)))
+        lines.append(_continuation(f"There are {len(keys) - len(page)} more keys.", [*page][-1]))
     return "\n".join(lines)
 
 

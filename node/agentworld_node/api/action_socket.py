@@ -25,6 +25,7 @@ from websockets.frames import CloseCode, Opcode
 from agentworld_core.codec import decode, encode_nested
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope
+from agentworld_core.values import ITEMS_AS_GIVEN, SORTED, Order
 from agentworld_node.api.action_stream import MAX_UNANSWERED_BYTES, ActionStream
 from agentworld_node.api.budget import FREE_BYTES
 from agentworld_node.api.connections import PIECE_BYTES, Connection, connection_of
@@ -52,6 +53,7 @@ IDLE_SECONDS = 180.0
 CLOSE_SECONDS = 2.0
 """How long a client may take to confirm a close. Closing at once could reset the connection, and lose the reason."""
 SHUTDOWN_SECONDS = 0.5
+_RESULT_ORDER = Order(parts={"results": ITEMS_AS_GIVEN}, rest=SORTED)
 
 
 class ActionSockets:
@@ -274,7 +276,7 @@ class ActionSocket(asyncio.Protocol):
         messages, size = [], 0
         with closing(self._stream.take_results()) as results:
             for fields in results:
-                messages.append(message := build_frame(Opcode.BINARY, encode_nested(fields)))
+                messages.append(message := build_frame(Opcode.BINARY, encode_nested(fields, _RESULT_ORDER)))
                 size += len(message)
                 if size >= PIECE_BYTES:
                     self.schedule()

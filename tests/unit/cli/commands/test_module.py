@@ -103,6 +103,31 @@ def test_run_reads_a_world_file_and_writes_changed_rows_back(tmp_path: Path) -> 
         assert (result.exit_code, "--world" in result.stderr) == (FAILED, True), wrong
 
 
+WALLS = """from agentworld import on, rows
+
+walls = rows("walls")
+
+
+@on("maze.build")
+def build(state, action):
+    found = [list(state), state["z"] == (1,), list(walls.get("x", {})), walls.get("x") == {"to": (3, 4), "a": 0}]
+    walls["x"] = {"to": (3, 4), "a": 0}
+    return found
+"""
+
+
+@pytest.mark.slow
+def test_run_keeps_the_order_and_the_tuples_of_the_state_and_the_world_file(tmp_path: Path) -> None:
+    (rules := tmp_path / "maze.py").write_text(WALLS)
+    action = {"action_id": "a1", "actor_id": "ada", "kind": "maze.build", "payload": {}}
+    state = {"z": {"$tuple": [1]}, "a": 0}
+    call = {"ctx": {"module_id": "maze"}, "action": {"$cbor": action}, "state": {"$cbor": state}}
+    (given := tmp_path / "input.json").write_text(json.dumps(call))
+    words = ("run", rules, "-i", given, "--world", tmp_path / "world.json", "-o", "json")
+    results = [json.loads(invoke(*words).stdout)["output"]["result"] for _ in range(2)]
+    assert results == [[["z", "a"], True, [], False], [["z", "a"], True, ["to", "a"], True]]
+
+
 def batch_answering(body: str) -> bytes:
     """Return a module that answers each single call with the byte ``a0``, and runs ``body`` for a batch."""
     data = '(data (i32.const 0) "\\a0\\81\\41\\a0\\81\\41\\a1\\83\\41\\a0\\41\\a0\\41\\a0")'

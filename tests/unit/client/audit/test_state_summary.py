@@ -14,13 +14,13 @@ from agentworld.world import World
 from agentworld_cli.app import NOT_VERIFIED, app
 from agentworld_client.audit import state_summary
 from agentworld_client.audit.state_summary import differing_parts
-from agentworld_core.codec import encode_value
+from agentworld_core.codec import encode_ordered
 from agentworld_core.errors import NotFound
 from agentworld_core.world.tree import Tree
 
 
 def parts(one: dict[str, Any], other: dict[str, Any], most: int = 5) -> dict[str, Any]:
-    trees = [Tree.of({key.encode(): encode_value(value) for key, value in it.items()}) for it in (one, other)]
+    trees = [Tree.of({key.encode(): encode_ordered(value) for key, value in it.items()}) for it in (one, other)]
     return differing_parts(*trees, most=most)
 
 
@@ -55,6 +55,16 @@ def test_resources_are_summed_by_kind_and_undecodable_state_is_shown_as_hex() ->
     ]
     assert state["differences"] == [{"key": "", "path": [], "one": "ff", "other": "fe"}]
     assert [(it["path"], it["values"][1]["sum"]) for it in resources["numbers"]] == [(["power"], 3)]
+
+
+def test_another_order_or_a_tuple_is_a_difference() -> None:
+    one, other = {"zoe": [3, 4], "al": [{"b": 1, "a": 2}]}, {"al": [{"a": 2, "b": 1}], "zoe": (3, 4)}
+    (part,) = parts({"row/town/queues/x": one}, {"row/town/queues/x": other})["parts"]
+    assert [(item["path"], item["one"], item["other"]) for item in part["differences"]] == [
+        (["zoe"], [3, 4], (3, 4)),
+        (["al"], one["al"], other["al"]),
+        (["(order of keys)"], ["zoe", "al"], ["al", "zoe"]),
+    ]
 
 
 def test_summary_size_is_bounded_for_many_rows_fields_and_tables() -> None:

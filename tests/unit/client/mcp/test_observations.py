@@ -265,6 +265,36 @@ async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_wo
 
 
 @pytest.mark.slow
+async def test_a_state_is_shortened_and_paged_in_its_order(create_world):
+    world = create_world()
+    for key in ("zoe", "cy", "bob", "ada", "al"):
+        world.agent("bob").act("commons.note", key=key, text=f"{key} wrote " * 300)
+    async with playing(world) as call:
+        assert re.search(r'commons: \{\d more, "ada": "ada wrote[^"]*"…, 1 more\}', await call("look"))
+        keys, after = [], ""
+        while after is not None:
+            first, _, last = (await call("read", table="commons", after=after)).partition("\n")
+            keys += json.loads(first.removeprefix("commons: "))
+            after = keys[-1] if last else None
+        assert keys == ["tons", "secret", "notes", "zoe", "cy", "bob", "ada", "al"]
+        assert "without after" in await call("read", table="commons", after="eve")
+
+
+@pytest.mark.slow
+async def test_another_order_of_a_view_ends_a_wait(create_world):
+    turn = '@on("commons.turn")\ndef turn(lake, action):\n    lake["notes"]["a"] = lake["notes"].pop("a")\n'
+    world = create_world(VIEW + turn)
+    for key in "ab":
+        world.agent("bob").act("commons.note", key=key, text="")
+    async with playing(world) as call:
+        assert '{"a": "", "b": ""}' in await call("look")
+        world.agent("bob").act("commons.turn")
+        with counting_checks() as checks:
+            assert '{"b": "", "a": ""}' in await call("wait", involving_me=True)
+        assert checks == [True]
+
+
+@pytest.mark.slow
 async def test_a_shortened_state_or_row_names_the_call_that_returns_all_of_it(create_world):
     world, notes = create_world(), {key: f"{key} wrote " * 300 for key in ("ada", "bob", "cy")}
     for key, text in notes.items():
