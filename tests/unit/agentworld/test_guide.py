@@ -74,9 +74,10 @@ def test_collector_example_prints_the_documented_tables(capsys):
 
 
 @pytest.mark.slow
-def test_agents_example_prints_the_documented_output(capsys):
-    run(example("Test agent programs"))
-    assert capsys.readouterr().out == documented_output("Test agent programs")
+@pytest.mark.parametrize("heading", ["Test agent programs", "Let agents wait"])
+def test_agents_example_prints_the_documented_output(capsys, heading):
+    run(example(heading))
+    assert capsys.readouterr().out == documented_output(heading)
 
 
 @pytest.mark.slow
