@@ -81,8 +81,8 @@ def make_bundle(
     try:
         unsigned_block = execute(chain, signed_batch, header).block
     except AgentWorldError:
-        # Execution rejects an invalid membership directory. Execute without it, but still announce it in the block.
-        unsigned_block = execute(chain, dataclasses.replace(signed_batch, directory=None), header).block
+        # Execution rejects an invalid stop or membership directory. Execute without them, but still state them.
+        unsigned_block = execute(chain, dataclasses.replace(signed_batch, directory=None, stopped_ms=0), header).block
     changes: Fields = {"action_root": action_root_of(signed_batch)}
     if directory is not None:
         effective_height = height + directory.activation_delay
@@ -178,6 +178,9 @@ def _block_cases(chain: ChainState) -> Iterator[tuple[str, BlockBundle]]:
     yield "right: decided in a later round than it was made in", variant(round_=Round(TERM + 1, 0))
     yield "right: the votes are in another order", _with_votes(valid, tuple(reversed(valid.certificate.votes)))
     yield "right: the batch has another time", variant(batch={"timestamp_ms": 0})
+    passed_ms = valid.block.timestamp_ms - chain.time_ms
+    yield "right: the clock stood still since its parent", variant(batch={"stopped_ms": passed_ms})
+    yield "the clock stood still for longer than since its parent", variant(batch={"stopped_ms": passed_ms + 1})
     yield "right: no actions", make_bundle(chain)
     yield "decided in an earlier round than it was made in", variant(block={"attempt": 1}, round_=Round(TERM, 0))
     yield "a time before that of its parent", variant(block={"timestamp_ms": chain.time_ms - 1})

@@ -223,6 +223,8 @@ class ActionBatch:
     height: U64
     key_id: KeyId
     directory: Directory | None  #: next membership directory, if this block carries one
+    #: for how many milliseconds since the parent block [the world's clock](wire-format.md#the-clock) stood still
+    stopped_ms: Annotated[U64, APPENDED] = 0
 
 
 @message(11, "journal_segment_ref")

@@ -17,7 +17,7 @@ from typing import Annotated
 from agentworld_core.codec import Hash, bytes_up_to, encode, message, text_up_to
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.assembly import time_before_beat
-from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, execute
+from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, execute, stopped_before
 from agentworld_core.ledger.chain import ChainState, governance_of
 from agentworld_core.messages import ActionBatch, ActionEnvelope, WorldBlock
 from agentworld_core.world.events import RULES_CHANGED
@@ -76,12 +76,13 @@ def create_report(
         if len(in_order) == len(batch.actions):
             result = _digest([encode(execution.block)])
     time_ms = time_before_beat(chain, block.timestamp_ms)
-    baseline = _execute_alone(chain, (), time_ms)
+    stopped_ms = stopped_before(chain, time_ms, ran_ms=block.timestamp_ms - chain.time_ms - batch.stopped_ms)
+    baseline = _execute_alone(chain, (), time_ms, stopped_ms)
     alone: list[bytes] = []
     if baseline != FAILED:
         end_ms = now_ms() + ALONE_BUDGET_MS
         for action in batch.actions[:MAX_REPORTED_ACTIONS]:
-            alone.append(_execute_alone(chain, (action,), time_ms))
+            alone.append(_execute_alone(chain, (action,), time_ms, stopped_ms))
             if now_ms() >= end_ms:
                 break
     return ExecutionReport(
@@ -137,11 +138,12 @@ def _digest_in_order(execution: Execution) -> list[bytes]:
     return digests
 
 
-def _execute_alone(chain: ChainState, actions: Sequence[ActionEnvelope], time_ms: int) -> bytes:
+def _execute_alone(chain: ChainState, actions: Sequence[ActionEnvelope], time_ms: int, stopped_ms: int) -> bytes:
     """Return the digest of a step on the chain's head. It takes no snapshot, which would be slow."""
     step_input = StepInput(
         height=chain.next_height,
         time_ms=time_ms,
+        stopped_ms=stopped_ms,
         prev_block_hash=chain.block_hash,
         actions=actions,
         governance=governance_of(chain.directory_at(chain.next_height)),

@@ -733,6 +733,7 @@ def draft_batch(
     proposer_id: str,
     timestamp_ms: int,
     directory: Directory | None = None,
+    stopped_ms: int = 0,
 ) -> ActionBatch:
     """Build an unsigned batch of these actions in the given order.
 
@@ -749,4 +750,5 @@ def draft_batch(
         height=height,
         key_id="",
         directory=directory,
+        stopped_ms=stopped_ms,
     )

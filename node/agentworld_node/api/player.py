@@ -64,6 +64,7 @@ async def world(request: web.Request) -> web.Response:
             height=chain.height,
             time_ms=chain.time_ms,
             now_ms=unix_ms(),
+            clock_estimate=node.clock.estimate(),
             paused=node.time_control.state.paused,
             description=usable_description(chain.tree, await reads.description(chain), _client_of(request)),
         )
