@@ -3,17 +3,25 @@
 import asyncio
 import contextlib
 import copy
+import dataclasses
 import random
+import textwrap
 from collections import Counter
 
 import anyio
 import pytest
 
 from agentworld.timing import busy_loops, timekeeper
-from agentworld.world import RuleFailed, World
+from agentworld.world import PROTOCOL_VERSION, RuleFailed, World
+from agentworld_client.agent import connect
 from agentworld_client.errors import EndlessWait
 from agentworld_client.mcp.server import serving
-from agentworld_core.errors import InvalidField
+from agentworld_core.errors import InvalidField, Unsupported
+from agentworld_sandbox import WasmSandbox
+from tests.readme import code_block
+from tests.unit.node.conftest import ALONE
+from tests.unit.node.material import Material, signer
+from tests.unit.node.running import memory_world
 
 MARKET = """
 from agentworld import emit, on, on_event, refuse, start, view
@@ -103,6 +111,59 @@ async def test_waiting_for_a_deadline_ends_when_the_rules_have_seen_it(world):
         await ada.wait_until((await market_of(ada))["deadline_ms"])
         await ada.wait_until(0)
         assert (world.clock_ms, (await market_of(ada))["open"]) == (5000, False)
+
+
+@contextlib.asynccontextmanager
+async def connect_in_process(rules, _folder, *, beat_ms):
+    async with World(rules, fast=True, beat_ms=beat_ms).connect(agent="alice") as alice:
+        yield alice
+
+
+@contextlib.asynccontextmanager
+async def connect_to_node(rules, folder, *, beat_ms):
+    parameters, modules = dataclasses.replace(ALONE, beat_ms=beat_ms), World(rules)._chain.genesis.modules
+    material = Material(folder, validators=("v0",), parameters=parameters, modules=modules)
+    async with memory_world(material, start=False) as nodes:
+        nodes.sandbox_of = lambda _name: WasmSandbox.with_user_cache()
+        (node,) = await nodes.start("v0")
+        async with connect(node.url, key=signer("alice"), agent="alice") as alice:
+            yield alice
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("open_connection", [connect_in_process, connect_to_node])
+async def test_a_deadline_means_the_same_on_a_node_and_in_process(rules, tmp_path_factory, open_connection):
+    async with asyncio.timeout(200), open_connection(rules, tmp_path_factory.mktemp("node"), beat_ms=100) as alice:
+        await alice.register()
+        deadline_ms = (await alice.view())["clock_ms"] + 350
+        await alice.wait_until(deadline_ms)
+        assert (await alice.view())["clock_ms"] >= deadline_ms
+    async with asyncio.timeout(200), open_connection(rules, tmp_path_factory.mktemp("node"), beat_ms=0) as alice:
+        await alice.wait_until(0)
+        with pytest.raises(EndlessWait, match="no beats"):
+            await alice.wait_until(3_600_000)
+
+
+async def test_the_trader_of_the_guide_quotes_until_the_deadline(world):
+    loop = code_block("Wait for a beat or a deadline", "python", page="docs/guides/python-agents.md")
+    names = {}
+    exec(f"async def quote(alice):\n{textwrap.indent(loop, '    ')}", names)
+    async with world.connect(agent="alice") as alice:
+        await alice.register()
+        await names["quote"](alice)
+    assert [time for _, time in world.module_state("market")["quotes"]] == [1000, 2000, 3000, 4000]
+
+
+async def test_a_world_without_a_clock_refuses_a_deadline():
+    token = PROTOCOL_VERSION.set(7)
+    try:
+        world = World()
+    finally:
+        PROTOCOL_VERSION.reset(token)
+    async with world.connect(agent="ada") as ada:
+        with pytest.raises(Unsupported, match=r"spec\.governance\.rules"):
+            await ada.wait_until(1)
 
 
 @pytest.mark.parametrize("time", ["5000", None, True, float("nan"), float("inf"), 1_767_225_600_000])
