@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from agentworld.file_tracking import Origin, RuleFile, load_tracked
 from agentworld.native import read_local_imports
@@ -19,8 +19,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULES, GenesisModule, genesis_module, manifest_of
 from agentworld_core.world.modules.genesis_modules import check_module
+from agentworld_core.world.modules.manifest import ORDER_EXPORT
 from agentworld_core.world.modules.provenance import have_same_source
-from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing
+from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing, check_exports
 from agentworld_core.world.modules.script_names import file_of
 from agentworld_util.extras import how_to_install
 from agentworld_util.input_files import read_file
@@ -97,8 +98,18 @@ def build_module(module: LoadedModule, *, native: bool) -> GenesisModule:
     issue_warnings(found)
     for code in RECORDED_BUILDS.get():
         if have_same_source(code, built.code):
-            return genesis_module({**manifest_of(built, "modules"), "wasm_hash": content_id(code)}, code)
+            return _with_recorded_code(built, code)
     return built
+
+
+def _with_recorded_code(built: GenesisModule, code: bytes) -> GenesisModule:
+    """Return the module as the release of a recorded build had it. The state root of a study covers its manifest."""
+    manifest: dict[str, Any] = {**manifest_of(built, "modules"), "wasm_hash": content_id(code)}
+    try:
+        check_exports(code, (ORDER_EXPORT,))
+    except InvalidModule:
+        manifest["exports"] = [name for name in manifest["exports"] if name != ORDER_EXPORT]
+    return genesis_module(manifest, code)
 
 
 def build_quietly(module: ScriptSource, *, native: bool) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:

@@ -10,6 +10,7 @@ import pytest
 from agentworld.embedded_source import restore_files
 from agentworld_control.modules.build import BuiltModule
 from agentworld_core.hashing import content_id
+from agentworld_core.world.modules.manifest import ORDER_EXPORT
 from agentworld_core.world.modules.provenance import CURRENT_RELEASE, have_same_source
 from agentworld_supervisor.module_build import build_source
 from tests.compat.conftest import RELEASE_6
@@ -54,7 +55,9 @@ def test_the_source_of_the_module_is_restored(recorded):
 async def test_an_upgrade_alone_does_not_replace_the_module(recorded):
     code, rebuilt = (recorded / "herd.wasm").read_bytes(), rebuild((recorded / "herd.py").read_bytes())
     assert (rebuilt.built_by, rebuilt.code == code) == (CURRENT_RELEASE, False)
-    world = World(recorded, [BuiltModule(code, {**rebuilt.manifest, "wasm_hash": content_id(code)}, True, ())])
+    exports = [name for name in rebuilt.manifest["exports"] if name != ORDER_EXPORT]
+    manifest = {**rebuilt.manifest, "wasm_hash": content_id(code), "exports": exports}
+    world = World(recorded, [BuiltModule(code, manifest, True, ())])
     await world.start()
     try:
         state, recovered = await step(ControlPlane(world), rebuilt, revision=f"{REVISION}old")

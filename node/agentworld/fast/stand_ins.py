@@ -35,7 +35,7 @@ from agentworld.parameters import without_values
 from agentworld.values import alone
 from agentworld_client.scripts.build_warnings import BuildWarning, issue_warnings
 from agentworld_core.bounded_dict import BoundedDict
-from agentworld_core.codec import encode_value
+from agentworld_core.codec import encode_ordered
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULES, GenesisModule, genesis_module, manifest_of, split_modules
 from agentworld_core.signing import Signer, add_signature
@@ -180,7 +180,7 @@ def _find_outline(path: Path, source: bytes, imports: tuple[tuple[str, bytes], .
         return None
     kinds: dict[str, Any] = {**trial.kinds()}
     start = kinds.pop("start")
-    state = encode_value(start) if start else b""
+    state = encode_ordered(start) if start else b""
     return _Outline(kinds, state, trial.lines, trial.peak_bytes)
 
 

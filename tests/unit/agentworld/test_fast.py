@@ -375,9 +375,15 @@ def test_script_imports_a_local_file(tmp_path, place):
 
 
 def test_encoding_leaves_values_that_are_not_plain_data_to_the_kernel():
-    assert encoding.read(encoding.write({"bb": (1,), "a": None}, 4)) == {"a": None, "bb": [1]}
+    writers = (encoding.write_payload, encoding.write_reported, encoding.write_stored)
+    assert [repr(encoding.read(write({"bb": (1,), "a": None}))) for write in writers] == [
+        "{'a': None, 'bb': [1]}",
+        "{'bb': [1], 'a': None}",
+        "{'bb': (1,), 'a': None}",
+    ]
     deep = 1
     for _ in range(13):
         deep = [deep]
     values = (float("inf"), {1: 2}, 2**64, deep, deep[0], 0.5)
-    assert [encoding.write(value, 4) is None for value in values] == [True] * 4 + [False] * 2
+    for write in writers:
+        assert [write(value) is None for value in values] == [True] * 4 + [False] * 2

@@ -44,7 +44,7 @@ ROW_CHANGES = [
     "items[key()] = chance(100)",
     "items.pop(key(), None)",
     "piles.setdefault(key(), []).append(n)",
-    "piles[me] = (n, [True, None, b'x'], {'zz': 2**64 - 1, 'b': -2**63})[: chance(3)]",
+    "piles[me] = [n, (True, [None], b'x'), {'zz': 2**64 - 1, 'b': -2**63}][: chance(4)]",
     "if me in piles: piles[me].reverse()",
 ]
 COMMON = [
@@ -55,6 +55,7 @@ COMMON = [
     "rows('late')[me] = n",
     "state['n'] = state.get('n', 0) + n",
     "state.pop('n', None)",
+    "state['n'] = state.pop('n', 0); out.append({'zz': (n,), 'b': list(state)})",
     "state[key()] = sample(range(50), 3); out.append(list(state))",
     "out.append([other.id for other in near(0, 0, 3)] + [other.position for other in agents()])",
     "out.append([agent(key()) is None, find_object('lamp') and find_object('lamp').version])",

@@ -180,11 +180,11 @@ def put_subclasses(path):
 
 
 @pytest.mark.slow
-def test_a_rule_stores_subclasses_of_floats_and_containers_but_of_no_other_type(tmp_path, monkeypatch):
+def test_a_rule_stores_subclasses_of_floats_and_sends_those_of_dicts_but_of_no_other_type(tmp_path, monkeypatch):
     (path := tmp_path / "x.py").write_text(SUBCLASSES)
     outcomes, events = put_subclasses(path)
     failures = {case for case, outcome in outcomes.items() if isinstance(outcome, str)}
-    assert failures == {(name, place) for name, place in outcomes if name not in ("float", "list", "dict")}
+    assert failures == {case for case in outcomes if case[0] != "float"} - {("dict", "event"), ("dict", "result")}
     monkeypatch.setattr(FastChain, "_open_shortcut", lambda _: None)
     assert put_subclasses(path) == (outcomes, events)
 

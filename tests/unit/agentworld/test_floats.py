@@ -95,7 +95,7 @@ def result_of(world, kind, **payload):
 def test_floats_are_kept_in_the_state_rows_events_results_and_views(world):
     assert result_of(world, "sea.sail", speed=0.1) == "[0.1, 1.0, 1]"
     assert world.module_state("sea")["wind"] == world.view("ada")["views"]["sea"] == 0.25 + 0.1 / 3
-    assert repr(world.rows("sea", "boats")) == "{'ada': {'zero': 0.0, 'speed': 0.1}}"
+    assert repr(world.rows("sea", "boats")) == "{'ada': {'speed': 0.1, 'zero': 0.0}}"
     assert [event.data["speed"] for event in world.events(kind="sea.sailed")] == [0.1]
     world.verify()
 

@@ -73,7 +73,7 @@ def test_forks_and_copies_continue_with_the_rows(virus, mode):
         assert ill_nodes(other) == [0, 1, 2, 7, 8]
         other.verify()
     assert ill_nodes(world) == [0, 1, 8]
-    assert world.rows("virus", "nodes", height=0)["1"] == {"ill": False, "links": [0, 2]}
+    assert world.rows("virus", "nodes", height=0)["1"] == {"ill": False, "links": (0, 2)}
 
 
 def test_rules_run_on_a_graph(virus):
@@ -94,7 +94,7 @@ def test_the_state_root_depends_on_the_data_but_not_on_its_order(virus):
     "table",
     [
         {np.int64(7): OrderedDict(ill=np.True_, links=np.array([1, 2]))},
-        {np.str_("7"): MappingProxyType({np.str_("ill"): True, "links": (np.uint8(1), 2)})},
+        {np.str_("7"): MappingProxyType({np.str_("ill"): True, "links": [np.uint8(1), 2]})},
         pd.DataFrame({"ill": [True], "links": [range(1, 3)]}, index=[7]),
         pd.Series({7: {"ill": True, "links": [1, 2]}}),
     ],

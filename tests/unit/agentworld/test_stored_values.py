@@ -8,8 +8,11 @@ from contextvars import ContextVar
 import pytest
 
 from agentworld import world as worlds
-from agentworld.world import RuleFailed, World
+from agentworld.fast import outputs
+from agentworld.world import RuleFailed, RunDiffers, World
 from agentworld_client.formats.json_format import document
+from agentworld_core.values import SORTED
+from agentworld_sandbox.migration_checks import describe_changes
 from tests.effort import seeds
 from tests.stored_values import STEPS, Model, as_message, shape, to_program
 
@@ -115,6 +118,34 @@ def test_a_fast_world_of_version_7_sorts_as_the_kernel_does(tmp_path, monkeypatc
         assert list(world.module_state("shelf")) == ["9", "al", "inner", "walls"]
         assert repr(world.module_state("shelf")) == repr(as_message(world.module_state("shelf")))
         world.verify()
+
+
+@pytest.mark.parametrize(
+    ("row", "difference"),
+    [
+        ({"zoe": 1, "al": 2}, r"order of the keys .*boxes/c.* is \['al', 'zoe'\] in this run, but \['zoe', 'al'\]"),
+        ({"al": (2,)}, r"\['al'\] is \[2\] in this run, but \(2,\) in the kernel"),
+    ],
+)
+def test_verify_finds_another_order_and_a_lost_tuple(tmp_path, monkeypatch, row, difference):
+    monkeypatch.setattr(outputs, "AS_GIVEN", SORTED)
+    world = create_world(tmp_path, Model(0), fast=True)
+    world.agent("ada").act("shelf.put", box="c", program=to_program(row))
+    with pytest.raises(RunDiffers, match=difference):
+        world.verify()
+
+
+@pytest.mark.parametrize(
+    ("after", "problems"),
+    [
+        ({"zoe": ({"b": 1, "new": 2},), "new": 3, "al": 2}, []),
+        ({"al": 2, "zoe": ({"b": 1},)}, ["changes the order of the keys of state"]),
+        ({"zoe": [{"b": 1}], "al": 2}, ["changes state['zoe'] from ({'b': 1},) to [{'b': 1}]"]),
+    ],
+)
+def test_a_migration_changes_start_if_it_reorders_it_or_replaces_a_tuple(after, problems):
+    start = {"zoe": ({"b": 1},), "al": 2}
+    assert list(describe_changes("state", start, start, after)) == problems
 
 
 SUBCLASSES = """
