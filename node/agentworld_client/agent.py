@@ -42,9 +42,8 @@ from agentworld_client.player import (
     open_agent,
     visible_blocks,
 )
-from agentworld_client.query.bounds import Moment
-from agentworld_client.query.extent import find_end
-from agentworld_client.query.ranges import Note, log_note, warn_of_late_start
+from agentworld_client.query.bounds import Bound, Moment
+from agentworld_client.query.ranges import Note, RangeFinder, log_note
 from agentworld_client.query.reader import EventReader
 from agentworld_client.query.selection import HeightOrTime, build_filter, parse_bounds
 from agentworld_client.submit import Agent
@@ -230,14 +229,11 @@ class ConnectedAgent:
         wanted, (first, last) = build_filter(None if kind == "*" else kind, agent=agent), parse_bounds(start, to)
         if last is not None:
             first, follow = first or 1, False
-        if isinstance(first, Moment) or isinstance(last, Moment):
-            heights = await EventReader(self.client).find_heights(first, last, is_live=last is None)
-            first, last = max(heights.start, 1), None if last is None else heights.stop - 1
-        last = None if follow else await self._find_last_height(first, last)
-        if self.client.is_player:
-            first = (await self.player.record())["height"] + 1 if first is None else first
+        if self.client.is_player and not isinstance(first, Moment) and not isinstance(last, Moment):
+            first, last = await self._find_heights_as_player(first, last, follow=follow)
             blocks = visible_blocks(self.player, first, to=last, wanted=wanted)
         else:
+            first, last = await self._find_heights(first, last, follow=follow)
             blocks = self.client.events(first, to=last, wanted=wanted)
         names = set[str]()
         async for block in blocks:
@@ -247,19 +243,30 @@ class ConnectedAgent:
                 yield event
         await EventReader(self.client).explain_unmatched(wanted, names)
 
-    async def _find_last_height(self, start: int | None, to: int | None) -> int:
-        """Return the end of a range of past blocks, and log a warning if the range may be incomplete."""
-        if self.client.is_player:
-            latest: int = (await self.player.record())["height"]
-        else:
-            end = await find_end(self.client, enough=to)
-            latest = end.height
-            if end.warning and (to is None or to > latest):
-                log_note(Note(end.warning))
-        warn_of_late_start(start, latest)
+    async def _find_heights(
+        self, start: Bound | None, to: Bound | None, *, follow: bool
+    ) -> tuple[int | None, int | None]:
+        """Return the first and the last height for ``events``. None stands for the next block, and for no end."""
+        if follow and not isinstance(start, Moment):
+            return start, None
+        is_period = to is not None and (isinstance(start, Moment) or isinstance(to, Moment))
+        heights = await RangeFinder(self.client).find_heights(start, to, is_live=follow, may_be_partial=not is_period)
+        return max(heights.start, 1) if isinstance(start, Moment) else start, None if follow else heights.stop - 1
+
+    async def _find_heights_as_player(
+        self, start: int | None, to: int | None, *, follow: bool
+    ) -> tuple[int, int | None]:
+        if follow and start is not None:
+            return start, None
+        latest: int = (await self.player.record())["height"]
+        first = latest + 1 if start is None else start
+        if follow:
+            return first, None
+        if first > latest + 1:
+            log_note(Note(f"the latest height is {latest}, which is before the range"))
         if to is not None and to > latest:
             log_note(Note(f"the latest height is {latest}, so the answer ends there"))
-        return latest if to is None else min(to, latest)
+        return first, latest if to is None else min(to, latest)
 
     async def inbox(self) -> AsyncIterator[Message]:
         """Yield the messages in this agent's mailbox, and then new ones as they arrive.

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from agentworld_client.query.bounds import Bound, Moment
-from agentworld_client.query.extent import Gateway, Progress, find_end, ignore_progress
+from agentworld_client.query.extent import End, Gateway, Progress, find_end, ignore_progress
 from agentworld_client.source import WorldSource, is_missing
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.messages import split_modules
@@ -31,12 +31,6 @@ class Note(NamedTuple):
 def log_note(note: Note) -> None:
     """Pass a note to the logging module, which by default shows only the warnings."""
     log.log(logging.WARNING if note.is_warning else logging.INFO, "%s", note.text)
-
-
-def warn_of_late_start(start: int | None, latest: int) -> None:
-    """Log a warning if a range of a running world starts beyond the next block, so that it is empty."""
-    if start is not None and start > latest + 1:
-        log_note(Note(f"the latest height is {latest}, which is before the range"))
 
 
 def check_order(start: Bound | None, to: Bound | None, names: tuple[str, str]) -> None:
@@ -67,11 +61,13 @@ class RangeFinder:
         self.latest_height = 0
         """The source's latest height when ``find_heights`` last asked for it."""
 
-    async def find_heights(self, start: Bound | None, to: Bound | None, *, is_live: bool = False) -> range:
+    async def find_heights(
+        self, start: Bound | None, to: Bound | None, *, is_live: bool = False, may_be_partial: bool = False
+    ) -> range:
         """Return the existing heights from ``start`` to ``to``. Height 0, the genesis, is the default start.
 
         Raises NotAvailable if the source may lack later blocks of the range, unless the caller is going to wait for
-        new blocks (``is_live``).
+        new blocks (``is_live``). With ``may_be_partial``, that is only a warning.
         """
         enough = to if isinstance(to, int) else None
         if is_live and not isinstance(start, Moment) and not isinstance(to, Moment):
@@ -87,10 +83,11 @@ class RangeFinder:
             is_closed = last == to
         doubt = "this copy of the world ends there" if isinstance(to, int) and self._is_copy else end.doubt
         if doubt and not is_closed and not is_live:
-            remedy = f"to read only the blocks that it has, {_describe_setting(self._to_name, latest)}"
-            raise NotAvailable(
-                f"the blocks after height {latest} may be missing, because {doubt}", remedy=remedy, reason=INCOMPLETE
-            )
+            if not may_be_partial:
+                message = f"the blocks after height {latest} may be missing, because {doubt}"
+                remedy = f"to read only the blocks that it has, {_describe_setting(self._to_name, latest)}"
+                raise NotAvailable(message, remedy=remedy, reason=INCOMPLETE)
+            self._tell(Note(End(latest, doubt).warning))
         first = await self._find_first_after(start.time_ms - 1) if isinstance(start, Moment) else start or 0
         heights = range(first, last + 1)
         if isinstance(start, Moment) and first == 0 and split_modules((await self._source.genesis()).modules)[1]:

@@ -218,7 +218,7 @@ async def test_an_agent_that_reads_to_the_latest_block_hears_of_a_doubt(day, cap
         return End(5, "the gateway is stalled")
 
     async with day[0].connect(agent="ada") as ada:
-        monkeypatch.setattr("agentworld_client.agent.find_end", find_end)
+        monkeypatch.setattr("agentworld_client.query.ranges.find_end", find_end)
         assert max([event.height async for event in ada.events(1, follow=False)]) == 5
     assert caplog.messages == ["the source ends at height 5 and may lack newer blocks, because the gateway is stalled"]
 
