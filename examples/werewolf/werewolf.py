@@ -36,7 +36,8 @@ def see(game, agent):
     role = roles.get(agent)
     # The page counts down to the deadline. A countdown here would change the view at every beat, and so end every wait
     # of a language model. A model has no clock, and gets one warning instead.
-    observation = {"time_is_short": False, **game, "my_role": role, "my_choice": choices.get(agent)}
+    observation = {"my_role": role, "my_choice": choices.get(agent), **game}
+    observation.setdefault("time_is_short", False)
     if role == "werewolf":
         observation["werewolves"] = players_with("werewolf")
     if role == "seer":
