@@ -34,7 +34,7 @@ class TimeState:
     number ``beat``.
 
     ``control`` is the address of the supervisor endpoint that changes this state. ``recording`` is true if the node
-    only plays back recorded blocks.
+    only plays back recorded blocks. ``started_ms`` is the Unix time at which the supervisor started.
     """
 
     paused: bool = False
@@ -43,6 +43,7 @@ class TimeState:
     beat: int = 0
     control: str = ""
     recording: bool = False
+    started_ms: int = 0
 
 
 class TimeControl:

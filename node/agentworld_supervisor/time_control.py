@@ -16,7 +16,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_node.time_control import PAUSED_POLL_SECONDS, TIME_FILE, TimeState, encode_time_state
 from agentworld_supervisor.files import write_file
-from agentworld_util.clock import monotonic_ms
+from agentworld_util.clock import monotonic_ms, unix_ms
 from agentworld_util.os_errors import system_refused
 
 COMMANDS = ("pause", "step", "run")
@@ -51,7 +51,7 @@ class TimeController:
         cannot be written.
         """
         self.delete_file()
-        self._state = TimeState(control=control)
+        self._state = TimeState(control=control, started_ms=unix_ms())
         write_file(self._file, encode_time_state(self._state))
 
     def delete_file(self) -> None:

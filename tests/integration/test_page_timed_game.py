@@ -134,7 +134,7 @@ async def test_view_and_button_are_on_the_first_screen_of_a_phone(game: Game) ->
     await set_notes(seen)
 
 
-async def test_deadline_counts_down_by_the_clock_of_the_world(game: Game) -> None:
+async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: Game) -> None:
     async with running_first(game.seen, WRONG_CLOCK):
         seen = await game.open_as_player()
     await seen.shows("#view", "timeout_ms 600,000", "GMT+5:30")
@@ -160,18 +160,40 @@ async def test_deadline_counts_down_by_the_clock_of_the_world(game: Game) -> Non
         async def shows_time_of_block() -> bool:
             return await read_seconds() == -(((await client.player_world())["time_ms"] - deadline_ms) // 1000)
 
-        async def is_behind() -> bool:
-            world = await client.player_world()
-            return world["time_ms"] < world["now_ms"] - 2000
-
         await game.local.control().time({"do": "pause"})
-        await until(is_behind, "the world's clock has fallen behind the gateway's")
-        await until(shows_time_of_block, "the countdown has stopped")
+        await seen.shows("#state", "Paused")
+        first_seconds = await read_seconds() - 1
+        await until(has_fallen, "the countdown runs, because such a deadline does not wait")
         await game.local.control().time({"do": "run", "speed": 10})
         await until(is_ahead, "the world's clock is ahead of the gateway's")
         await game.local.control().time({"do": "pause", "speed": 1})
         await until(shows_time_of_block, "the countdown has followed the world")
         await game.local.control().time({"do": "run"})
+
+
+async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_connection(game: Game) -> None:
+    seen = await game.open_as_player()
+    async with game.local.client() as client:
+        deadline_ms = (await client.player_world())["clock_ms"] + 300_000
+        await set_notes(seen, ends_at_ms=deadline_ms)
+        await seen.shows("#deadline", "ends_at", "in 4 min")
+        await game.local.control().time({"do": "pause"})
+        await game.local.settled()
+        paused_at_ms = (await client.player_world())["now_ms"]
+
+        async def shows_time_left(selector: str) -> bool:
+            world = await client.player_world()
+            minutes, seconds = divmod(-((world["clock_now_ms"] - deadline_ms) // 1000), 60)
+            text = await seen.run(f"document.querySelector('{selector} time[datetime^=PT]')?.textContent ?? ''")
+            return world["now_ms"] > paused_at_ms + 2000 and text.startswith(f"in {minutes} min {seconds:02} s")
+
+        await until(lambda: shows_time_left("#deadline"), "the player's countdown has stopped")
+        await seen.run("window.fetch = () => Promise.reject(new TypeError('offline')); 0")
+        await seen.shows("#deadline", "unknown")
+        await game.open_as_owner()
+        await until(lambda: shows_time_left("#modules"), "the owner's countdown has stopped")
+        await game.local.control().time({"do": "run"})
+    await set_notes(await game.open_as_player())
 
 
 async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: Game) -> None:

@@ -44,12 +44,16 @@ class Sample:
 class Stopwatch:
     """Adds up the running time since the latest block. The caller must call ``record`` about once a second."""
 
-    def __init__(self, first: Sample, head_ms: int):
-        """Start after a block with the timestamp ``head_ms``. The time since that block is unknown."""
+    def __init__(self, first: Sample, head_ms: int, *, started_ms: int = 0):
+        """Start after a block with the timestamp ``head_ms``.
+
+        The time since that block is unknown, except that all nodes were down until the Unix time ``started_ms``.
+        """
+        self._started_ms = started_ms
         self.last = first
         self._head_ms = head_ms
         self._ran_ms = 0
-        self._unsure_ms = max(first.unix_ms - head_ms, 0)
+        self._unsure_ms = self._age_of_head_ms()
         self._is_interrupted = True
         self._interrupted_until_ms = first.unix_ms
 
@@ -76,9 +80,12 @@ class Stopwatch:
         if head_ms == self._head_ms:
             return  # a block that keeps the time cannot state any, so the measurement continues
         self._head_ms, self._ran_ms = head_ms, 0
-        self._unsure_ms = 0 if self.last.activity is Activity.PAUSED else max(self.last.unix_ms - head_ms, 0)
+        self._unsure_ms = 0 if self.last.activity is Activity.PAUSED else self._age_of_head_ms()
         # A block that was built before an outage may be committed after it. The next block then spans the outage.
         self._is_interrupted = self.last.activity is not Activity.RUNNING or head_ms < self._interrupted_until_ms
+
+    def _age_of_head_ms(self) -> int:
+        return max(self.last.unix_ms - max(self._head_ms, self._started_ms), 0)
 
     def ran_ms(self) -> int | None:
         """Return the running time that a block may state now, or None if all time since the latest block counts.

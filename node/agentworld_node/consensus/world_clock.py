@@ -7,6 +7,7 @@ from collections.abc import Callable
 from agentworld_core.consensus.status import STALLED_MS
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.stopwatch import Activity, Sample, Stopwatch
+from agentworld_core.membership.directory import is_shared
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.time_control import TimeControl
@@ -29,7 +30,10 @@ class WorldClock:
 
     def __post_init__(self) -> None:
         first = Sample(activity=Activity.UNAVAILABLE, monotonic_ms=monotonic_ms(), unix_ms=unix_ms())
-        self._stopwatch = Stopwatch(first, self.ledger.chain.time_ms)
+        chain = self.ledger.chain
+        # A shared world may have run on the nodes of other parties while this machine's supervisor was down.
+        started_ms = 0 if is_shared(chain.directory_at(chain.next_height)) else self.time_control.state.started_ms
+        self._stopwatch = Stopwatch(first, chain.time_ms, started_ms=started_ms)
 
     def poll(self) -> None:
         """Look for a pause, and record whether the world is running. Call this once a second."""

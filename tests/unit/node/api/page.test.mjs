@@ -176,6 +176,11 @@ assert.deepEqual([...rich.series.get("bank").values()], [[[1, 2n ** 60n + 1n]], 
 assert.equal(formatValue({ a: [1, -2000], b: null }), "a 1, −2,000, b none");
 for (const name of ["deadline_ms", "closes_at", "closesAt", "expires", "deadlines ada", "round_ends"])
   assert.match(formatValue(1798929953415, name), /\d\d:\d\d:53 \S+$/, name);
+const { isClockTime } = await read("instants");
+for (const name of ["deadline_ms", "closesAtMs", "deadlines_ms ada", "offers 7 expires_ms"])
+  assert.deepEqual([90_000, 0, 1798929953415].map((ms) => isClockTime(ms, name)), [true, false, false], name);
+for (const name of ["timeout_ms", "round_ms", "deadline", "closes_at", "time_to_deadline_ms", "deadline_extension_ms"])
+  assert.equal(isClockTime(90_000, name), false, name);
 assert.equal(formatValue({ days_until: 0, ms_to_deadline: 0 }), "days_until 0, ms_to_deadline 0");
 assert.match(formatValue({ bids: [{ until: 1798929953415 }] }), /^bids until .*:53 \S+$/);
 assert.equal(
