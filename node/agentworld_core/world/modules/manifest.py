@@ -29,7 +29,7 @@ from agentworld_core.world.modules.parsing import (
 )
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
-from agentworld_core.world.state import FLOATS, MAX_PROTOCOL_VERSION, ORDERED_VALUES, ROWS
+from agentworld_core.world.state import FLOATS, LARGE_SCRIPTS, MAX_PROTOCOL_VERSION, ORDERED_VALUES, ROWS
 
 INTERFACE_VERSION = "wasm-1"
 REDUCER = "reducer"
@@ -43,7 +43,8 @@ POST_ACTION = "post_action"
 POST_EVENT = "post_event"
 ACTION_STAGES = (PRE_ACTION, POST_ACTION)
 
-MAX_SUBSCRIPTIONS = 16
+MAX_SUBSCRIPTIONS = 128
+_FORMER_MAX_SUBSCRIPTIONS = 16
 MAX_KINDS = 16
 MAX_CAPS = 16
 _MAX_INT64 = 2**63 - 1
@@ -176,7 +177,8 @@ def parse_manifest(value: Value, field: str = "manifest", *, rules: int = MAX_PR
             f"must name {BATCH_ENTRIES[kind]}, the entry for batches of a {kind}, or limits.max_batch must be 0",
             field=f"{field}.exports",
         )
-    subscriptions = expect_list(document.get("subscriptions", []), f"{field}.subscriptions", maximum=MAX_SUBSCRIPTIONS)
+    most = MAX_SUBSCRIPTIONS if rules >= LARGE_SCRIPTS else _FORMER_MAX_SUBSCRIPTIONS
+    subscriptions = expect_list(document.get("subscriptions", []), f"{field}.subscriptions", maximum=most)
     caps = expect_list(document.get("required_caps", []), f"{field}.required_caps", maximum=MAX_CAPS)
     return ModuleManifest(
         module_id=expect_id(document["module_id"], f"{field}.module_id"),
