@@ -129,7 +129,7 @@ class MemoryGateway(GatewayClient):
     ) -> AsyncIterator[dict[str, Any]]:
         height = self._chain.state.height + 1 if start is None else max(start, 1)
         cursor, subject = object(), _describe_events(wanted)
-        self._busy_loops.check_read(subject)
+        self._busy_loops.check_read(f"for {subject} from height {height}")
         try:
             while to is None or height <= to:
                 self._chain.cursors[cursor] = height
@@ -203,7 +203,7 @@ class MemoryGateway(GatewayClient):
         requester, state, query = Requester(agent.actor_id, agent.signer.public_key), self._chain.state, query or {}
         self.timekeeper.join()
         if wait_s <= 0:
-            self._busy_loops.check_read(f"the {route} of {agent.actor_id}")
+            self._busy_loops.check_read(f"the {route} of {agent.actor_id}" + (f" with {query}" if query else ""))
         if route.startswith("actions/"):
             return self._own_receipt(requester, route.removeprefix("actions/"))
         if route == "agent":

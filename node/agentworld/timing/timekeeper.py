@@ -171,9 +171,9 @@ class Timekeeper:
         """Record that an agent has acted or has received something."""
         self._idle_beats = 0
 
-    def is_member(self) -> bool:
-        """Return whether the caller runs in a task that is a member."""
-        return self._includes(_MEMBERSHIPS.get()) and _find_current_task() is not None
+    def find_current_member(self) -> Task | None:
+        """Return the current task if it is a member."""
+        return _find_current_task() if self._includes(_MEMBERSHIPS.get()) else None
 
     def is_in_charge(self) -> bool:
         """Return whether time would pass if all members waited."""

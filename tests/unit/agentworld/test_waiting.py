@@ -428,6 +428,14 @@ async def test_polling_between_sleeps_gets_the_remedy(world, read):
             await poll(ada)
 
 
+async def test_reading_the_same_state_before_each_call_of_a_model_is_not_polling(world):
+    async with world.connect(agent="ada") as ada:
+        for _ in range(10):
+            assert (await ada.client.module_state("market"))["open"]
+            await answer_later()
+        assert copy.copy(world).clock_ms == 0
+
+
 @pytest.mark.slow
 async def test_a_task_that_holds_the_time_for_long_is_named(world, caplog):
     async def show_progress():
