@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import ContextVar
-from typing import TypeVar
+from typing import Any, TypeVar
 
 MAX_BATCH_ITEMS = 16
 MAX_BATCH_BYTES = 4 * 1024 * 1024
@@ -18,14 +17,20 @@ _V = TypeVar("_V")
 _is_sequential = ContextVar("is_sequential", default=False)
 
 
-@contextmanager
-def fetching_sequentially() -> Iterator[None]:
-    """Make ``fetch_ahead`` start no tasks, for a caller that drives a coroutine without an event loop."""
+def run_synchronously(coroutine: Coroutine[Any, Any, _V]) -> _V:
+    """Run a coroutine that never suspends, and return its result. This also works inside a running event loop.
+
+    ``fetch_ahead`` starts no tasks meanwhile.
+    """
     token = _is_sequential.set(True)
     try:
-        yield
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: _V = stop.value
+        return result
     finally:
         _is_sequential.reset(token)
+    raise RuntimeError("the coroutine suspended, so it cannot be run synchronously")
 
 
 async def fetch_ahead(

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld.chain import MemoryChain
-from agentworld.event_kinds import EventKinds
+from agentworld.event_queries import EventQueries
 from agentworld.gateway import MemoryGateway
 from agentworld.modules import engine
 from agentworld.studies.design import Design
@@ -33,7 +33,7 @@ class _RecordedWorld(World):
         super().__init__(seed=seed, strict=True)
         self._sandbox, signer = engine(), self._derive_signer("validator")
         self._chain = MemoryChain(genesis, signer, self._sandbox, reporter=self._chain.reporter)
-        self._gateway, self._event_kinds = MemoryGateway(self._chain), EventKinds(self._chain)
+        self._gateway, self._queries = MemoryGateway(self._chain), EventQueries(self._chain)
 
 
 async def play_legacy(design: Design, directory: Path, *, transcripts: Path, display: Display) -> Played:
