@@ -120,9 +120,9 @@ def test_the_command_the_function_and_the_table_agree(market, archive):
 
 def test_a_field_with_the_name_of_a_new_column_keeps_its_name_and_place(archive):
     header, traded, _, noted, _ = csv.reader(invoke("events", "market.*", "--source", archive).stdout.splitlines())
-    released = ["height", "time_ms", "event", "world_height", "price", "height", "action_id", "action_agent"]
+    released = ["height", "time_ms", "event", "world_height", "price", "height", "action_agent", "action_id"]
     assert header == [*dict.fromkeys(released), "world_action_id", "world_action_agent", "time_utc"]
-    assert (noted[0], noted[5:7], noted[8]) == ("180", ["7", "the notary"], "bob")
+    assert (noted[0], noted[5:7], noted[8]) == ("180", ["the notary", "7"], "bob")
     assert (traded[5:7], traded[8]) == (["", ""], "ada")
     assert done("debug", traded[7], "--source", archive)["height"] == 3
 

@@ -250,6 +250,7 @@ def test_kernel_imports_nothing_new_that_could_raise_a_hashed_error() -> None:
         "parse_json",
         "sign",
         "signed_bytes",
+        "sort_map",
         "verify_bytes",
     }
     imported = {

@@ -510,6 +510,22 @@ assert.equal(splitTokenLink("https://host/#token=shared.token.").token, "shared.
   book[1] = 0;
   assert.equal(toJson(book), '{"10":[3,4],"a":0,"1":0}');
 
+  // The specification's vectors, with each map as its list of pairs. A tuple is an array.
+  const expected = (value) => {
+    if (value === null || typeof value !== "object") return value;
+    if (value.$map) return { pairs: value.$map.map(([key, item]) => [key, expected(item)]) };
+    return (value.$tuple ?? value).map(expected);
+  };
+  const found = (value) => {
+    if (value === null || typeof value !== "object") return value;
+    return Array.isArray(value) ? value.map(found) : { pairs: entries(value).map(([key, item]) => [key, found(item)]) };
+  };
+  assert.ok(wire.rule_values.length);
+  for (const { value, encoding, sorted } of wire.rule_values) {
+    assert.deepEqual(found(decode(unhex(encoding))), expected(value));
+    assert.equal(hex(encode(decode(unhex(encoding)))), sorted);
+  }
+
   // A change of the order alone is a change, but a new key in the middle is only that.
   const diffJson = (before, after) => diffValues(fromJson(before), fromJson(after));
   assert.deepEqual(diffJson('{"q":{"1":0,"2":0}}', '{"q":{"2":0,"1":0}}'), [[["q", "(order of keys)"], ["1", "2"], ["2", "1"]]]);
