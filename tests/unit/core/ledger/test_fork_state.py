@@ -107,7 +107,7 @@ def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agent
         key for key, value in state.items() if before.get(key) == value
     }
     mail = b"mail/boss/00000000000000000001"
-    assert changed == {b"agent/boss", mail, b"directory/00000000000000000001", b"meta", b"world"}
+    assert changed == {b"agent/boss", mail, b"clock", b"directory/00000000000000000001", b"meta", b"world"}
     assert (state.get(b"agent/boss"), state.get(mail)) == (None, None)
     assert (read_meta(state).tick, read_meta(state).next_event, read_meta(state).time_ms) == (0, 1, 9_000)
     assert genesis_hash(decode(Genesis, encode(genesis))) == genesis_hash(genesis)

@@ -100,6 +100,7 @@ def test_genesis_modules_are_installed_as_if_by_a_proposal():
 def test_genesis_without_modules_creates_no_module_records():
     assert [key for key, _ in genesis_state(make_genesis()).items()] == [
         b"agents",
+        b"clock",
         b"directory/00000000000000000001",
         b"meta",
         b"rules",
