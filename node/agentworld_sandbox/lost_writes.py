@@ -7,7 +7,8 @@ write has the form of such a use, or its target cannot be traced with certainty.
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from agentworld_client.scripts.build_warnings import BuildWarning
@@ -21,6 +22,8 @@ _CHANGING_METHODS = (
     _ADDING | _REMOVING | _OVERWRITING | {"clear", "rotate", "setdefault", "subtract"}
 ) - _CHANGING_FUNCTIONS
 _MAX_STEPS = 12
+_SPARE_NODES = 50_000
+"""The nodes of shared helpers that are examined again for further rules. More would take quadratic time."""
 
 _Finding = tuple[ast.expr, str]
 
@@ -37,7 +40,11 @@ def find_lost_writes(trees: Mapping[str, ast.Module]) -> Iterator[BuildWarning]:
     """Yield a warning for each line whose write is lost. ``trees`` has the script's files by name."""
     scopes = Scopes(trees)
     tables = _find_table_holders(scopes)
-    rules = [_Rule(scopes, rule, tables) for rule in scopes.rules]
+    rules, examined, nodes_left = [], set[ast.AST](), len(scopes.files) + _SPARE_NODES
+    for function in scopes.rules:
+        rules.append(rule := _Rule(scopes, function, tables, without=() if nodes_left > 0 else examined))
+        examined.update(rule.functions)
+        nodes_left -= rule.size
     only_read = {variable for rule in rules for variable in rule.reads.keys() - rule.writes.keys()}
     findings = [finding for rule in rules for finding in rule.find_lost_writes(only_read)]
     messages = {(scopes.files[node], node.lineno): message for node, message in findings}
@@ -66,24 +73,39 @@ def _find_table_holders(scopes: Scopes) -> set[Variable]:
                 for argument, parameter in zip(node.args, callee.args.args, strict=False)
             ]
     holders = {variable for source, variable in flows if variable and not calls.isdisjoint(ast.walk(source))}
-    resolved = {node: scopes.resolve(node) for node in scopes.files}
-    inputs = [(variable, set(map(resolved.get, ast.walk(source)))) for source, variable in flows if variable]
-    while new := {variable for variable, sources in inputs if sources & holders} - holders:
+    receivers = defaultdict[Variable | None, list[Variable]](list)
+    for source, variable in flows:
+        if variable:
+            for origin in set(map(scopes.resolve, ast.walk(source))):
+                receivers[origin].append(variable)
+    pending = list(holders)
+    while pending:
+        new = set(receivers[pending.pop()]) - holders
         holders |= new
+        pending += new
     return holders
 
 
 class _Rule:
-    """A rule with its helpers. ``reads`` and ``writes`` have their uses of top-level objects, by variable."""
+    """A rule with its helpers. ``reads`` and ``writes`` have their uses of top-level objects, by variable.
 
-    def __init__(self, scopes: Scopes, rule: ast.FunctionDef, tables: set[Variable]):
+    The helpers in ``without`` are left out.
+    """
+
+    def __init__(self, scopes: Scopes, rule: ast.FunctionDef, tables: set[Variable], *, without: Container[ast.AST]):
         self._scopes, self._rule, self._tables = scopes, rule, tables
-        self._functions = scopes.reachable_from(rule)
-        self._nodes = [
-            node for function in self._functions for node in walk_body(function) if isinstance(node, ast.expr)
-        ]
+        functions, self._is_complete = scopes.reachable_from(rule, without=without)
+        self.functions = set(functions)
+        nodes = [node for function in functions for node in walk_body(function)]
+        self.size = len(nodes)
+        self._nodes = [node for node in nodes if isinstance(node, ast.expr)]
+        self._uses = defaultdict[Variable | None, list[ast.Name]](list)
+        for node in self._nodes:
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
+                self._uses[scopes.resolve(node)].append(node)
         self._state = next(iter([*rule.args.posonlyargs, *rule.args.args]), None)
         self._all_writes = [write for node in self._nodes if (write := _parse_write(scopes, node))]
+        self._changed = {write.target for write in self._all_writes if self._is_statement(write)}
         self._calls: dict[ast.AST | None, list[tuple[ast.Call, list[ast.expr]]]] = {}
         for call in (node for node in self._nodes if isinstance(node, ast.Call)):
             if isinstance(call.func, ast.Attribute) and (method := scopes.find_method(call.func)):
@@ -91,6 +113,7 @@ class _Rule:
                 self._calls.setdefault(method, []).append((call, [*owner, *call.args]))
             else:
                 self._calls.setdefault(scopes.definition_of(call.func), []).append((call, call.args))
+        self._first_bindings: dict[Variable, ast.AST] = {}
         self._traced: dict[tuple[ast.AST, bool], Variable | None] = {}
         self.writes: dict[Variable, list[_Write]] = {}
         self.reads: dict[Variable, list[ast.expr]] = {}
@@ -105,7 +128,8 @@ class _Rule:
 
     def find_lost_writes(self, only_read: set[Variable]) -> Iterator[_Finding]:
         """Yield the lost writes. ``only_read`` has the variables that some rule reads without writing them."""
-        for variable, writes in self.writes.items():
+        # A helper that is left out may be the one that reads or clears a buffer.
+        for variable, writes in self.writes.items() if self._is_complete else ():
             reads = self.reads.get(variable, [])
             if self._is_buffer(writes, reads, is_awaited=variable in only_read):
                 continue
@@ -145,7 +169,7 @@ class _Rule:
         if len(bindings) != 1:
             return None
         binding, value = bindings[0], scopes.value_of(bindings[0])
-        if scopes.function_of(binding) not in self._functions:
+        if scopes.function_of(binding) not in self.functions:
             is_table = variable in self._tables and (is_part or not _is_new(value or binding))
             if is_table or isinstance(binding, ast.arg):
                 return None
@@ -167,9 +191,8 @@ class _Rule:
         owner = self._scopes.class_of(node.value)
         if owner is None or owner.decorator_list or owner.bases:  # the attributes of a dataclass are only defaults
             return None
-        for other in self._scopes.files:
-            if isinstance(other, ast.Attribute) and other.attr == node.attr and isinstance(other.ctx, ast.Store):
-                return None
+        if node.attr in self._scopes.assigned_attributes:
+            return None
         variable = Variable(owner, node.attr)
         return variable if isinstance(self._scopes.bindings.get(variable, [None])[0], ast.Name) else None
 
@@ -350,32 +373,41 @@ class _Rule:
     def _check_assignment(self, node: ast.Name) -> Iterator[_Finding]:
         """Yield a finding if a local variable gets a changed copy of stored data, which is then dropped."""
         scopes, variable = self._scopes, self._scopes.resolve(node)
-        if variable is None or variable.scope not in self._functions:
+        if variable is None or variable.scope not in self.functions:
             return
-        first = min(scopes.bindings[variable], key=lambda binding: getattr(binding, "lineno", 0))
         statement, value = scopes.parents[node], scopes.value_of(node)
-        uses = [use for use in self._nodes if isinstance(use, ast.Name) and use.id == node.id]
-        uses = [use for use in uses if isinstance(use.ctx, ast.Load) and scopes.resolve(use) == variable]
+        is_counted = isinstance(statement, ast.AugAssign) and (
+            isinstance(statement.op, ast.Sub)
+            or (isinstance(statement.op, ast.Add) and isinstance(statement.value, ast.Constant))
+        )
+        if not is_counted and not _is_new(value):
+            return
+        if variable not in self._first_bindings:
+            self._first_bindings[variable] = min(scopes.bindings[variable], key=lambda item: getattr(item, "lineno", 0))
+        first, uses = self._first_bindings[variable], self._uses[variable]
+        if first is node:
+            is_copy = self._is_stored(_original_of(value))
+        elif isinstance(first, ast.arg):
+            is_copy = self._is_stored_parameter(first)
+        else:
+            is_copy = self._is_stored(scopes.value_of(first))
+        if not is_copy:
+            return
         is_in_loop = any(isinstance(outer, ast.For | ast.While) for outer in scopes.ancestors(node))
         later = [
             use
             for use in set(uses) - set(ast.walk(statement))
             if is_in_loop or use.lineno >= node.lineno or scopes.function_of(use) is not variable.scope
         ]
-        changed = {write.target for write in self._all_writes if write.target in later and self._is_statement(write)}
+        changed = self._changed.intersection(later)
         is_dropped = changed.issuperset(later)
-        is_counted = isinstance(statement, ast.AugAssign) and (
-            isinstance(statement.op, ast.Sub)
-            or (isinstance(statement.op, ast.Add) and isinstance(statement.value, ast.Constant))
-        )
-        is_new = is_counted or (value is not None and _is_new(value))
         if first is self._state:
             is_passed_on = any(
                 not isinstance(scopes.parents[use], ast.Subscript | ast.Attribute | ast.Return) for use in later
             )
             is_aliased = any(isinstance(scopes.parents[use], ast.Assign | ast.Tuple) for use in uses)
             is_update = is_counted or bool(changed) or _overrides(value, uses)
-            if is_new and not is_aliased and (is_dropped or (is_update and not is_passed_on)):
+            if not is_aliased and (is_dropped or (is_update and not is_passed_on)):
                 yield (
                     node,
                     (
@@ -383,15 +415,8 @@ class _Rule:
                         f'change it in place, as in {node.id}["key"] = value or {node.id}.update(...)'
                     ),
                 )
-        elif is_new and is_dropped:
-            if first is node:
-                is_lost = bool(changed) and self._is_stored(_original_of(value))
-            elif isinstance(first, ast.arg):
-                is_lost = self._is_stored_parameter(first)
-            else:
-                is_lost = self._is_stored(scopes.value_of(first))
-            if is_lost:
-                yield node, f"{node.id} is a copy whose change is never stored; assign it back to the state or the row"
+        elif is_dropped and (changed or first is not node):
+            yield node, f"{node.id} is a copy whose change is never stored; assign it back to the state or the row"
 
     def _is_statement(self, write: _Write) -> bool:
         return not isinstance(write.node, ast.Call) or isinstance(self._scopes.parents[write.node], ast.Expr)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import NamedTuple
 
 from agentworld_client.scripts.script_calls import certain_spellings
@@ -44,6 +44,9 @@ class Scopes:
                 self.bindings.setdefault(variable, []).append(node)
                 if isinstance(variable.scope, ast.ClassDef):
                     self.members[name].append(variable)
+        self.assigned_attributes = {
+            node.attr for node in self.files if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        }
         self.rules = {rule: decorator for tree in trees.values() for rule, decorator in self._find_rules(tree)}
         """The name of each rule's decorator."""
         self._callees: dict[ast.AST, list[ast.AST]] = {}
@@ -107,14 +110,22 @@ class Scopes:
             return dict[ast.AST, ast.expr](zip(parent.elts, values.elts, strict=False)).get(binding)
         return None
 
-    def reachable_from(self, rule: ast.FunctionDef) -> list[ast.AST]:
-        """Return a rule and the functions that it may call."""
-        functions: list[ast.AST] = [rule]
+    def reachable_from(self, rule: ast.FunctionDef, *, without: Container[ast.AST] = ()) -> tuple[list[ast.AST], bool]:
+        """Return a rule and the functions that it may call, and whether none of them is in ``without``.
+
+        The search does not continue at such a function.
+        """
+        functions, seen, is_complete = list[ast.AST]([rule]), set[ast.AST]([rule]), True
         for function in functions:
             if function not in self._callees:
                 self._callees[function] = list(dict.fromkeys(self._find_callees(function)))
-            functions += [callee for callee in self._callees[function] if callee not in functions]
-        return functions
+            for callee in self._callees[function]:
+                if callee in without and callee not in seen:
+                    is_complete = False
+                elif callee not in seen:
+                    seen.add(callee)
+                    functions.append(callee)
+        return functions, is_complete
 
     def _find_callees(self, function: ast.AST) -> Iterator[ast.AST]:
         for decorator in getattr(function, "decorator_list", ()):

@@ -8,7 +8,7 @@ import re
 import tokenize
 import unicodedata
 
-STRING_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL)
+STRING_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*+)\2|\#[^\n]*""", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(?:N\{([^}]*)\}|.)", re.DOTALL)
 
 

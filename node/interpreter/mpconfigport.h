@@ -1,5 +1,6 @@
 /* The MicroPython configuration for rules: the language and its built-in types, without any access to the host. */
 #include <port/mpconfigport_common.h>
+#include "compiler.h"
 #include "heap.h"
 #include "names.h"
 
@@ -9,6 +10,8 @@
 #define MICROPY_ENABLE_GC (0)              /* heap.c has its own collector */
 #define MICROPY_ENABLE_FINALISER (0)
 #define MICROPY_QSTR_BYTES_IN_HASH (2)
+/* Some names have 16 bits. A large table must leave numbers for them, so its later strings are not interned. */
+#define MICROPY_ALLOC_PARSE_INTERN_STRING_LEN (rules_count_qstrs() < 40000 ? 10 : 0)
 #define MICROPY_NLR_SETJMP (1)
 #define MICROPY_STACK_CHECK (1)
 #define MICROPY_LONGINT_IMPL (MICROPY_LONGINT_IMPL_MPZ)

@@ -2,12 +2,13 @@
 #pragma once
 #include <stdint.h>
 
-#define RULES_MAX_NAMES 3000
+#define RULES_MAX_NAMES 3000 /* later strings take the slower way */
 
 /* MicroPython would search its list of pools for each access to a string. */
 typedef struct { const char *text; uint16_t hash, size; } rules_name;
 extern rules_name rules_names[RULES_MAX_NAMES];
 extern uint32_t rules_name_count;
+uint32_t rules_count_qstrs(void);
 
 /* mp_map_lookup for a key that is an interned string, without adding or removing it. */
 #define rules_find_name(map, key) \

@@ -1,8 +1,8 @@
 """Compute the order in which a set of ``python.wasm`` yields its items.
 
-Such a set is a hash table with linear probing that grows only when it is full, so its order depends on every operation
-that has built it. Most sets are only used for membership tests. A set therefore just records its operations in a
-``History``, and they are replayed on a ``Table`` when a rule needs the order.
+Such a set is a hash table with linear probing that grows as it fills, so its order depends on every operation that has
+built it. Most sets are only used for membership tests. A set therefore just records its operations in a ``History``,
+and they are replayed on a ``Table`` when a rule needs the order.
 """
 
 # ruff: noqa: SLF001 - histories read each other
@@ -18,6 +18,8 @@ _CAPACITIES = (
     2, 4, 6, 8, 10, 12, 17, 23, 29, 37, 47, 59, 73, 97, 127, 167, 223, 293, 389, 521, 691, 919, 1223, 1627, 2161, 3229,
     4831, 7243, 10861, 16273, 24407, 36607, 54907,
 )  # fmt: skip
+_LARGE = 1300
+"""A table with this many slots scatters its hashes, and grows when three quarters are taken."""
 
 
 class Table:
@@ -44,7 +46,8 @@ class Table:
     def add(self, items: Iterable[Any]) -> None:
         for item in items:
             if item not in self.slots:
-                if len(self.slots) == len(self._taken):
+                capacity = len(self._taken)
+                if len(self.slots) >= (capacity if capacity < _LARGE else capacity // 4 * 3):
                     self._grow()
                 self._hashes[item] = hash_of(item) & 0xFFFF_FFFF
                 self._place((item,))
@@ -77,7 +80,10 @@ class Table:
         """Put each item into the first free slot from its hash on."""
         slots, hashes, taken, capacity = self.slots, self._hashes, self._taken, len(self._taken)
         for item in items:
-            slot = hashes[item] % capacity
+            slot = hashes[item]
+            if slot >= capacity >= _LARGE:
+                slot = (slot * 2654435761 & 0xFFFF_FFFF) >> 4
+            slot %= capacity
             if taken[slot] and (slot := taken.find(0, slot)) < 0:
                 slot = taken.find(0)
             slots[item] = slot

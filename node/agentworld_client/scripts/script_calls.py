@@ -6,9 +6,13 @@ import ast
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.description import may_name_recipients
+
+_NAMING_NODES = (ast.Name, ast.Attribute, ast.Call, ast.arg, ast.FunctionDef, ast.ClassDef, ast.Import, ast.ImportFrom)
+_listed_nodes = WeakKeyDictionary[ast.Module, list[ast.AST]]()
 
 
 @dataclass(frozen=True)
@@ -45,7 +49,7 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
     imported = _imported_spellings(tree, function)
     spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
     constants = {name: value for name, value in string_constants(tree) if bindings[name] == 1}
-    for node in ast.walk(tree):
+    for node in _list_nodes(tree):
         if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
             yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
 
@@ -81,7 +85,7 @@ def certain_spellings(tree: ast.Module, function: str) -> set[str]:
     A star import of another module makes the plain name uncertain, because that module may define it too.
     """
     spellings = _imported_spellings(tree, function) - _count_bindings(tree).keys()
-    for node in ast.walk(tree):
+    for node in _list_nodes(tree):
         if isinstance(node, ast.ImportFrom) and node.module != "agentworld":
             spellings -= {function if alias.name == "*" else alias.asname or alias.name for alias in node.names}
     return spellings
@@ -90,7 +94,7 @@ def certain_spellings(tree: ast.Module, function: str) -> set[str]:
 def _imported_spellings(tree: ast.Module, function: str) -> set[str]:
     """Return the names under which a file imports a function of ``agentworld``."""
     imported = set[str]()
-    for node in ast.walk(tree):
+    for node in _list_nodes(tree):
         if isinstance(node, ast.Import):
             imported |= {
                 f"{alias.asname or alias.name}.{function}" for alias in node.names if alias.name == "agentworld"
@@ -102,7 +106,7 @@ def _imported_spellings(tree: ast.Module, function: str) -> set[str]:
 
 def is_aliased(tree: ast.Module, function: str) -> bool:
     """Return whether a file may call a function of ``agentworld`` as anything but ``NAME`` or ``agentworld.NAME``."""
-    nodes = list(ast.walk(tree))
+    nodes = _list_nodes(tree)
     imported = [alias for node in nodes if isinstance(node, ast.ImportFrom) for alias in node.names]
     if any(alias.name == function and alias.asname not in (None, function) for alias in imported):
         return True
@@ -117,10 +121,17 @@ def is_aliased(tree: ast.Module, function: str) -> bool:
     return any(ast.unparse(node) in spellings for node in references)
 
 
+def _list_nodes(tree: ast.Module) -> list[ast.AST]:
+    """Return the nodes that bind or use a name. A build asks dozens of times, and a table can have a million others."""
+    if tree not in _listed_nodes:
+        _listed_nodes[tree] = [node for node in ast.walk(tree) if isinstance(node, _NAMING_NODES)]
+    return _listed_nodes[tree]
+
+
 def _count_bindings(tree: ast.Module) -> Counter[str]:
     """Count how often each name is assigned, defined or used as a parameter, in any scope."""
     bindings = Counter[str]()
-    for node in ast.walk(tree):
+    for node in _list_nodes(tree):
         if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load):
             bindings[node.id] += 1
         elif isinstance(node, ast.FunctionDef | ast.ClassDef):
