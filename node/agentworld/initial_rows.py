@@ -11,9 +11,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from agentworld import MIGRATIONS_TABLE
+from agentworld.embedded_source import restore_files
 from agentworld.migration_runs import find_migrations, list_finished
 from agentworld.migrations import PROGRESS_KEY, SKIPPED_KEY
 from agentworld.modules import ScriptSource, build_quietly
+from agentworld.row_schemas import Schema, find_row_schemas
+from agentworld.row_types import conform_rows
 from agentworld.table_input import read_table
 from agentworld.values import encode_row, storing
 from agentworld_core.codec import decode_value
@@ -25,6 +28,7 @@ from agentworld_core.world.modules.apply import change_rows
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_ROW_BYTES
 from agentworld_core.world.modules.sandbox import CallFailed, initial_state
+from agentworld_core.world.modules.script_names import key_of
 from agentworld_core.world.modules.state_records import RowRecord, RowTotals
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ORDERED_VALUES, Meta, StateDraft, WorldRecord
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
@@ -50,6 +54,74 @@ def encode_tables(tables: Mapping[str, Any], version: int = MAX_PROTOCOL_VERSION
         with storing(("floats", "ordered") if version >= ORDERED_VALUES else ("floats",)):
             encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
     return encoded
+
+
+def conform_tables(
+    tables: Tables, modules: Iterable[GenesisModule], scripts: Mapping[str, ScriptSource], *, version: int
+) -> tuple[Tables, dict[str, InvalidField]]:
+    """Give the rows the types that their modules declare, and return the tables and the errors by module id.
+
+    A table with a wrong row stays as it is. Pass its error to ``check_types_after_migrations``.
+    """
+    conformed, errors = dict(tables), dict[str, InvalidField]()
+    # A resumed study of an earlier version must start from the rows that it has recorded.
+    for module in modules if tables and version >= ORDERED_VALUES else ():
+        module_id = str(manifest_of(module, "modules")["module_id"])
+        names = [table for owner, table in tables if owner == module_id]
+        schemas = _find_schemas(module_id, module, scripts.get(module_id)) if names else {}
+        for table in filter(schemas.__contains__, names):
+            field = _name_table(module_id, table)
+            given = {key: decode_value(data) for key, data in tables[module_id, table].items()}
+            try:
+                rows = conform_rows(schemas[table], given, field)
+            except InvalidField as error:
+                errors.setdefault(module_id, error)
+                continue
+            with storing(("floats", "ordered")):
+                encoded = {key: _encode_given_row(row, f"{field}[{key!r}]") for key, row in rows.items()}
+            conformed[module_id, table] = encoded
+    return conformed, errors
+
+
+def check_types_after_migrations(
+    tree: Tree, module: GenesisModule, script: ScriptSource | None, *, error: InvalidField
+) -> None:
+    """Raise an error for rows that lack their declared type, unless the module's migrations give it to them.
+
+    ``tree`` is the first state of the world, and ``error`` comes from ``conform_tables``.
+    """
+    module_id = str(manifest_of(module, "modules")["module_id"])
+    finished = list_finished(tree, module_id)
+    pending = [name for name in find_migrations(module).declared if name not in finished]
+    if not pending:
+        raise error
+    if script is not None:  # the module of a fast world may be a stand-in
+        module, _ = build_quietly(script, native=True)
+    for name in pending:
+        try:
+            migrated = find_migrations(module).run(tree, name)
+        except CallFailed:
+            migrated = None
+        if migrated is None:
+            raise error
+        tree = migrated
+    for table, schema in _find_schemas(module_id, module, script).items():
+        prefix = RowRecord.key(module_id, f"{table}/")
+        rows = {key[len(prefix) :].decode(): decode_value(data) for key, data in tree.items(prefix)}
+        conform_rows(schema, rows, _name_table(module_id, table))
+
+
+def _name_table(module_id: str, table: str) -> str:
+    return f"rows[{module_id + '.' + table!r}]"
+
+
+def _find_schemas(module_id: str, module: GenesisModule, script: ScriptSource | None) -> dict[str, Schema]:
+    """Return the schemas of a module's tables. A .wasm file that was built from a script contains its source."""
+    if script is not None:
+        return find_row_schemas(module_id, script.source, tuple(script.imports.items()))
+    files = list(restore_files(module.code).items())
+    imports = tuple((key_of(name), text) for name, text in files[1:])
+    return find_row_schemas(module_id, files[0][1], imports) if files else {}
 
 
 def with_skipped_migrations(tables: Tables, modules: Iterable[GenesisModule]) -> Tables:

@@ -193,7 +193,7 @@ class Signatures:
         """Convert a name such as ``int``, or a name with a subscript, to JSON Schema."""
         name = self._name_of(annotation.value if isinstance(annotation, ast.Subscript) else annotation)
         schema: dict[str, Any] = {}
-        match name, _type_arguments(annotation):
+        match name, type_arguments(annotation):
             case "Any", []:
                 pass
             case _, [] if name in _JSON_TYPE_NAMES:
@@ -278,7 +278,7 @@ class Signatures:
             raise ValueError(f"{ast.unparse(expression)} must be a literal or a top-level constant") from None
 
 
-def _type_arguments(annotation: ast.expr) -> list[ast.expr]:
+def type_arguments(annotation: ast.expr) -> list[ast.expr]:
     """Return the expressions in the brackets of an annotation, such as ``str`` and ``int`` for ``dict[str, int]``."""
     if not isinstance(annotation, ast.Subscript):
         return []
