@@ -10,6 +10,7 @@ import ast
 import builtins
 import difflib
 import functools
+import itertools
 import re
 from collections.abc import Callable, Iterator, Sequence
 
@@ -222,6 +223,8 @@ def _explain_unsupported(node: ast.AST) -> tuple[str, str] | None:
             problem = f"rules cannot call {function}()", _FORBIDDEN_CALLS[function]
         case ast.FormattedValue() if node.conversion == ord("a"):
             problem = "rules cannot use !a in an f-string", "write !r"
+        case ast.Compare() if _tests_identity_of_literal(node):
+            problem = "`is` with a number or a string has another result in each interpreter", "write == or !="
         case ast.FunctionDef() if node.name in _UNSUPPORTED_METHODS:
             problem = f"the rule interpreter never calls {node.name}()", "rename the method and call it explicitly"
         case ast.Attribute() if node.attr in _UNSUPPORTED_ATTRIBUTES:
@@ -231,6 +234,22 @@ def _explain_unsupported(node: ast.AST) -> tuple[str, str] | None:
         case _ if any(name.startswith(RESERVED_PREFIX) for name in find_defined_names([node])):
             problem = f"names that start with {RESERVED_PREFIX} are reserved for the build", "choose another name"
     return problem
+
+
+def _tests_identity_of_literal(node: ast.Compare) -> bool:
+    """Return whether ``is`` has a literal operand of which CPython can have several copies."""
+    pairs = zip(node.ops, itertools.pairwise([node.left, *node.comparators]), strict=True)
+    operands = [operand for operator, pair in pairs if isinstance(operator, ast.Is | ast.IsNot) for operand in pair]
+    for operand in operands:
+        match operand:
+            case ast.Constant(value=int(number)) if number <= 256:
+                pass
+            case ast.UnaryOp(ast.USub(), ast.Constant(value=int(number))) if number <= 5:
+                pass
+            case ast.Constant(value=value) | ast.UnaryOp(ast.USub(), ast.Constant(value=value)):
+                if value not in (None, ...):
+                    return True
+    return False
 
 
 def check_with_statements(name: str, text: bytes, tree: ast.Module) -> None:

@@ -36,6 +36,34 @@ bool rules_has(mp_obj_t value, qstr name) {
   return member[0] != MP_OBJ_NULL;
 }
 
+static mp_obj_t find_member(const mp_obj_type_t *type, qstr name) {
+  mp_obj_t member[2];
+  mp_load_method_maybe(MP_OBJ_FROM_PTR(type), name, member);
+  return member[0];
+}
+
+/* Call the reflected method of an instance, such as __radd__, if CPython asks it before the left operand: if its class
+ * derives from that of the left one, or before a sequence is joined or repeated. Return NULL without a result. */
+mp_obj_t rules_reflect_first(mp_binary_op_t op, mp_obj_t left, mp_obj_t right) {
+  static const byte mirrored[] = {MP_BINARY_OP_MORE, MP_BINARY_OP_LESS, MP_BINARY_OP_EQUAL, MP_BINARY_OP_MORE_EQUAL,
+                                  MP_BINARY_OP_LESS_EQUAL};
+  const mp_obj_type_t *base = mp_obj_get_type(left), *type = mp_obj_get_type(right);
+  if (base == type) return MP_OBJ_NULL;
+  bool is_built_in = !mp_obj_is_instance_type(base), compares = op <= MP_BINARY_OP_MORE_EQUAL;
+  if (op >= MP_BINARY_OP_INPLACE_OR && op <= MP_BINARY_OP_INPLACE_POWER && is_built_in && base != &mp_type_dict &&
+      base != &mp_type_set)
+    op += MP_BINARY_OP_OR - MP_BINARY_OP_INPLACE_OR;
+  if (!compares && (op < MP_BINARY_OP_OR || op > MP_BINARY_OP_POWER)) return MP_OBJ_NULL;
+  bool is_sequence = is_built_in && MP_OBJ_TYPE_HAS_SLOT(base, subscr);
+  bool joins = is_sequence && (op == MP_BINARY_OP_ADD || op == MP_BINARY_OP_MULTIPLY);
+  if (!joins && !mp_obj_is_subclass_fast(type, base)) return MP_OBJ_NULL;
+  qstr name = mp_binary_op_method_name[compares ? mirrored[op] : op + MP_BINARY_OP_REVERSE_OR - MP_BINARY_OP_OR];
+  mp_obj_t method = find_member(type, name);
+  if (method == MP_OBJ_NULL || (!compares && method == find_member(base, name))) return MP_OBJ_NULL;
+  mp_obj_t result = mp_call_function_2(method, right, left);
+  return result == mp_const_notimplemented ? MP_OBJ_NULL : result;
+}
+
 /* Return whether an instance may get an attribute. It may not if all its classes have __slots__ without that name. */
 bool rules_has_slot(const mp_obj_type_t *type, qstr name) {
   for (; type && type != &mp_type_object; type = MP_OBJ_TYPE_GET_SLOT_OR_NULL(type, parent)) {

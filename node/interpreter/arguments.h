@@ -11,6 +11,9 @@
 #define RULES_MEMBERS(instance) \
   ((instance)->members.is_fixed ? &((mp_obj_dict_t *)(instance)->members.table)->map : &(instance)->members)
 
+#define RULES_IS_INSTANCE(o) \
+  (mp_obj_is_obj(o) && ((mp_obj_base_t *)MP_OBJ_TO_PTR(o))->type->flags & MP_TYPE_FLAG_INSTANCE_TYPE)
+
 struct _mp_obj_iter_buf_t;
 mp_obj_t mp_obj_tuple_getiter(mp_obj_t tuple, struct _mp_obj_iter_buf_t *buffer);
 #define mp_obj_is_tuple_compatible(o) (MP_OBJ_TYPE_GET_SLOT_OR_NULL(mp_obj_get_type(o), iter) == mp_obj_tuple_getiter)
@@ -23,10 +26,14 @@ void rules_arguments(size_t n_args, const mp_obj_t *args, mp_map_t *named, size_
                      mp_obj_t *values);
 int instance_count_native_bases(const struct _mp_obj_type_t *type, const struct _mp_obj_type_t **last_native_base);
 mp_obj_t rules_native(mp_obj_t value);
+mp_obj_t rules_reflect_first(mp_binary_op_t op, mp_obj_t left, mp_obj_t right);
 bool rules_has(mp_obj_t value, qstr name);
 bool rules_has_slot(const struct _mp_obj_type_t *type, qstr name);
 bool rules_is_printable(unichar c);
 size_t rules_space(const byte *s, bool is_text);
+size_t rules_line_end(const byte *s, const byte *end, bool is_text);
+bool rules_is_ascii(mp_obj_t value);
+mp_obj_t rules_ascii_number(mp_obj_t value);
 qstr rules_class_name(mp_obj_t name);
 bool rules_is_mutable(mp_obj_t value);
 bool rules_is_mapping(mp_obj_t template, mp_obj_t value);

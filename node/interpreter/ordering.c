@@ -124,6 +124,9 @@ static mp_obj_t search(size_t n_args, const mp_obj_t *args, mp_map_t *named, boo
   mp_obj_t wanted = inserts && key != mp_const_none ? mp_call_function_1(key, x) : x;
   mp_int_t low = values[2].u_int, high = values[3].u_obj == mp_const_none ? -1 : mp_obj_get_int(values[3].u_obj);
   if (low < 0) mp_raise_ValueError(MP_ERROR_TEXT("lo must be non-negative"));
+  if (!mp_obj_is_type(sequence, &mp_type_list) && mp_obj_is_type(rules_native(sequence), &mp_type_dict) &&
+      (high == -1 || low < high))
+    mp_raise_TypeError(MP_ERROR_TEXT("a dict is not a sequence; search a sorted list of its keys"));
   if (high == -1) high = mp_obj_get_int(mp_obj_len(sequence)); /* CPython also treats hi=-1 as the default */
   const mp_obj_list_t *list = mp_obj_is_type(sequence, &mp_type_list) ? MP_OBJ_TO_PTR(sequence) : NULL;
   while (low < high) {

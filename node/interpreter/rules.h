@@ -11,6 +11,13 @@ __attribute__((always_inline)) static inline bool rules_less(mp_obj_t a, mp_obj_
   return rules_less_slowly(a, b);
 }
 
+typedef struct { mp_obj_t key, value; } pair;
+typedef bool comparator(const pair *a, const pair *b);
+
+/* Sort `n` pairs. They must be followed by room for n / 2 more. */
+void rules_sort_pairs(pair *pairs, size_t n, comparator *is_before);
+void rules_reverse(pair *pairs, size_t n);
+
 /* Define a built-in module from the entries of its globals. */
 #define RULES_FUNCTION(name, function) {MP_ROM_QSTR(name), MP_ROM_PTR(&function)}
 #define RULES_MODULE(module, ...) \

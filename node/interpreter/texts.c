@@ -67,6 +67,28 @@ size_t rules_space(const byte *s, bool is_text) {
   return is_space ? 3 : 0;
 }
 
+/* Return the size in bytes of the line ending at `s`, or 0 for any other byte. */
+size_t rules_line_end(const byte *s, const byte *end, bool is_text) {
+  if (*s == '\r') return s + 1 < end && s[1] == '\n' ? 2 : 1;
+  if (*s < ' ') return *s == '\n' || (is_text && (*s == '\v' || *s == '\f' || (*s >= 0x1c && *s <= 0x1e)));
+  if (*s < 0xc2 || !is_text) return 0;
+  unichar c = utf8_get_char(s);
+  return c == 0x85 || c - 0x2028 <= 1 ? rules_space(s, true) : 0;
+}
+
+/* Return false for a str that has a character beyond ASCII, and true for any other value. */
+bool rules_is_ascii(mp_obj_t value) {
+  if (!mp_obj_is_str(value)) return true;
+  GET_STR_DATA_LEN(value, s, size);
+  while (size && *s < 128) s++, size--;
+  return !size;
+}
+
+/* Return the argument of int() or float() with the digits and the white space of ASCII in place of other ones. */
+mp_obj_t rules_ascii_number(mp_obj_t value) {
+  return rules_is_ascii(value) ? value : rules_additional(MP_QSTR_number, 1, 0, &value);
+}
+
 /* Return the name for a class. It can be any text that has no null character and can be encoded. */
 qstr rules_class_name(mp_obj_t name) {
   size_t size;

@@ -30,6 +30,7 @@ mp_obj_t rules_case(mp_obj_t text, bool upper) {
 
 /* Implement the predicates isalpha(), isupper() and so on, for str and bytes. */
 mp_obj_t rules_is(bool (*kind)(unichar), mp_obj_t text) {
+  if (kind == unichar_isdigit && !rules_is_ascii(text)) return rules_additional(MP_QSTR_isdigit, 1, 0, &text);
   mp_buffer_info_t buffer;
   mp_get_buffer_raise(text, &buffer, MP_BUFFER_READ);
   const byte *s = buffer.buf, *end = s + buffer.len;

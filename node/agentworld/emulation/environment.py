@@ -150,10 +150,12 @@ def _load_text_methods() -> dict[str, Callable[..., Any]]:
 def _run_library_file(name: str) -> dict[str, Any]:
     """Execute a file of the rules' standard library, and return its global variables."""
 
-    def import_c_module(module: str) -> ModuleType | None:
+    def import_own_module(module: str) -> ModuleType | None:
+        if module == "_unicode_digits":
+            return _create_module(module, _run_library_file(module))
         return _create_module(module, _C_MODULES[module]) if module in _C_MODULES else None
 
     source = (resources.files("agentworld_sandbox") / "library" / f"{name}.py").read_bytes()
-    variables = {"__name__": name, "__builtins__": create_builtins(import_c_module)}
+    variables = {"__name__": name, "__builtins__": create_builtins(import_own_module)}
     exec(compile_script(source, f"<{name}>"), variables)  # noqa: S102 - this is our own file
     return variables

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import math
 from typing import Any
 
 from agentworld.emulation.errors import NotReproducible
@@ -30,8 +31,8 @@ def _hash_other(value: Any) -> int:
         return _hash_tuple(value)
     if method is str.__hash__ or method is bytes.__hash__:
         return _hash_text(value)
-    if method is float.__hash__:
-        return int(value) if abs(value) < 2**31 else 0
+    if method is float.__hash__ or method is complex.__hash__:
+        return _hash_float(value.real) ^ _hash_float(value.imag)
     if method is frozenset.__hash__:
         return _FROZENSET + sum(map(hash_of, frozenset.__iter__(value)))
     if value is None:
@@ -47,6 +48,10 @@ def _hash_other(value: Any) -> int:
         fields = [field for field in dataclasses.fields(value) if (field.compare if field.hash is None else field.hash)]
         return _hash_tuple(tuple(getattr(value, field.name) for field in fields))
     return int(method(value))
+
+
+def _hash_float(number: float) -> int:
+    return int(number) if math.isfinite(number) else 0
 
 
 @functools.lru_cache(maxsize=2**16)

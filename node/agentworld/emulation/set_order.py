@@ -68,6 +68,11 @@ class Table:
         self._hashes = {}
         self.add(common)
 
+    def intersect_larger(self, items: Iterable[Any]) -> None:
+        """Intersect with a larger set. Of two equal items, such as 1 and 1.0, this table keeps its own."""
+        own = {item: item for item in self.slots}
+        self.intersect([own[item] for item in items if item in own])
+
     def _reset(self, capacity: int) -> None:
         self.slots, self._taken = {}, bytearray(capacity)
 

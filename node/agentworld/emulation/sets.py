@@ -9,12 +9,16 @@ from __future__ import annotations
 
 import copy
 import itertools
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Self
 
 import agentworld
 from agentworld.emulation.errors import NotReproducible
 from agentworld.emulation.set_order import History, Step, Table
+
+_SORTS_DIFFERENTLY = sys.version_info >= (3, 13)
+"""A module compares the same pairs as the sort of CPython 3.11 and 3.12."""
 
 
 def _operator(method: str) -> Callable[[Any, Any], Any]:
@@ -162,7 +166,11 @@ class Set(_Ordered, set[Any]):
     def intersection_update(self, *others: Iterable[Any]) -> None:
         for other in others:
             if other is not self:
-                self._apply(set.intersection_update, Table.intersect, other)
+                if isinstance(other, Set | FrozenSet):
+                    operation = Table.intersect_larger if len(other) > len(self) else Table.intersect
+                    self._apply(set.intersection_update, operation, other)
+                else:
+                    self._apply(set.intersection_update, Table.intersect, _find_common(self, other))
                 self._removals += 1  # a module builds a new table, even if no item is removed
 
     def difference_update(self, *others: Iterable[Any]) -> None:
@@ -246,10 +254,10 @@ def call_by_rank(function: Any, items: Any, /, **options: Any) -> Any:
         result = _rank_set(function, items, options)
     else:
         result = function(items, **options)
-    if function is sorted and result and isinstance(result[0], _Ordered) and options.get("key") is None:
+    if _SORTS_DIFFERENTLY and function is sorted and result and isinstance(result[0], _Ordered):
         # The operator < tests for a subset, so the result depends on the sorting algorithm unless the sets are nested.
         ascending = result[::-1] if options.get("reverse") else result
-        if not all(low <= high for low, high in itertools.pairwise(ascending)):
+        if options.get("key") is None and not all(low <= high for low, high in itertools.pairwise(ascending)):
             raise NotReproducible("sets have no order among themselves; pass key=sorted")
     return result
 
@@ -269,6 +277,18 @@ def _rank_set(function: Any, items: _Ordered, options: dict[str, Any]) -> Any:
             raise
         ordered = plain
     return function(ordered, **options)
+
+
+def _find_common(source: Set, items: Iterable[Any]) -> dict[Any, None]:
+    """Return the items that a set has too, in their order. An iterator is read only until all were found."""
+    common: dict[Any, None] = {}
+    for item in items:
+        hash(item)  # `in` would take a set for a frozenset
+        if item in source:
+            common[item] = None
+            if len(common) == len(source):
+                break
+    return common
 
 
 def _while_unchanged(source: Set, items: list[Any], removals: int) -> Iterator[Any]:

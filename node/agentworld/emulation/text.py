@@ -1,7 +1,7 @@
 """The methods of ``str`` that classify letters, for rules in CPython.
 
-CPython follows the Unicode release of its version. A module follows its C library for letters, and ASCII for digits
-and the ends of lines. The two agree on printable ASCII, which therefore keeps the built-in methods.
+CPython follows the Unicode release of its version. A module follows its C library for letters, and Unicode 14 for
+digits. The two agree on printable ASCII, which therefore keeps the built-in methods.
 """
 
 from __future__ import annotations
@@ -30,12 +30,11 @@ C_METHODS: dict[str, Callable[..., Any]] = {
     "isalpha": lambda text: all(_ask("iswalpha", letter) for letter in text),
     "isupper": lambda text: _has_case(text, "iswupper", "iswlower"),
     "islower": lambda text: _has_case(text, "iswlower", "iswupper"),
-    "isdigit": lambda text: text.encode().isdigit(),
-    "splitlines": lambda text, keepends=False: [line.decode() for line in text.encode().splitlines(keepends)],
 }
 """The methods that the interpreter implements in C, for a text that is not empty."""
 LIBRARY_METHODS = (
-    "capitalize", "casefold", "isalnum", "isdecimal", "isidentifier", "isnumeric", "istitle", "swapcase", "title",
+    "capitalize", "casefold", "isalnum", "isdecimal", "isdigit", "isidentifier", "isnumeric", "istitle", "swapcase",
+    "title",
 )  # fmt: skip
 """The methods that ``agentworld_sandbox/library/_additions.py`` builds from those."""
 _LEFT_TO_LIBRARY = {
@@ -52,7 +51,8 @@ def combine_methods(library: Mapping[Any, dict[str, Callable[..., Any]]]) -> dic
         letters = frozenset(_LEFT_TO_LIBRARY[name])
         return lambda text: (C_METHODS if letters.isdisjoint(text) else library[None])[name](text)
 
-    return library[str] | C_METHODS | {name: change_case(name) for name in _LEFT_TO_LIBRARY}
+    cases = {name: change_case(name) for name in _LEFT_TO_LIBRARY}
+    return library[str] | C_METHODS | cases | {"isdigit": library[None]["isdigit"]}
 
 
 def create_lookup(methods: Callable[[], dict[str, Callable[..., Any]]]) -> Callable[[Any, str], Any]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import ast
 import functools
 import marshal
+import operator
 from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 import agentworld
 from agentworld.fast.memory import SCALARS, Memory
@@ -25,13 +26,37 @@ _IMPURE_IDS = {
 }
 
 
+class _Policy(NamedTuple):
+    """The arguments of ``lru_cache``, which decide when two calls share a result."""
+
+    size: int | None
+    is_typed: bool
+
+    def create_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if kwargs or self.is_typed:
+            return _Policy, args, *kwargs.items(), *map(type, (*args, *kwargs.values()) if self.is_typed else ())
+        return args[0] if len(args) == 1 and type(args[0]) is int else args
+
+    def store(self, entries: dict[Any, Any], key: Any, result: Any) -> Any:
+        """Make a result the most recent entry, evict the oldest one of a full cache, and return the result."""
+        if self.size:
+            entries.pop(key, None)
+            if len(entries) == self.size:
+                del entries[next(iter(entries))]
+        entries[key] = result
+        return result
+
+
+_UNLIMITED = _Policy(None, is_typed=False)
+
+
 class Caches:
     """The caches of one script. ``module`` is the ``functools`` that it imports."""
 
     def __init__(self, memory: Memory):
         self._memory = memory
         self._is_top_level = True
-        self._sizes: dict[_Function, int | None] = {}
+        self._policies: dict[_Function, _Policy] = {}
         self._dependents: dict[int, list[Callable[[], object]]] = {}
         self.module = ModuleType("functools")
         vars(self.module).update(vars(functools), cache=self._cache, lru_cache=self._lru_cache)
@@ -52,31 +77,38 @@ class Caches:
                 if not isinstance(function, FunctionType):
                     continue
                 is_memo = memo and function.__code__.co_firstlineno == definition.lineno
-                if (is_memo or function in self._sizes) and (inputs := self._find_pure_inputs(function, memo)):
+                if (is_memo or function in self._policies) and (inputs := self._find_pure_inputs(function, memo)):
                     pure.append((definition.name, function, inputs))
         for name, function, inputs in pure:
             self._keep_results(name, function, inputs)
 
-    def _lru_cache(self, maxsize: Any = 128, typed: bool = False) -> Any:  # noqa: ARG002
-        return self._cache(maxsize, 128) if callable(maxsize) else functools.partial(self._cache, size=maxsize)
+    def _lru_cache(self, maxsize: Any = 128, typed: bool = False) -> Any:
+        if callable(maxsize):
+            return self._cache(maxsize, _Policy(128, typed))
+        size = None if maxsize is None else max(operator.index(maxsize), 0)
+        return functools.partial(self._cache, policy=_Policy(size, typed))
 
-    def _cache(self, function: _Function, size: int | None = None) -> _Function:
+    def _cache(self, function: _Function, policy: _Policy = _UNLIMITED) -> _Function:
         """Return a function that caches its results like that of a module, until the end of the call."""
         first, results, memory = dict[Any, Any](), dict[Any, Any](), self._memory
 
         @functools.wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            key = (args, tuple(kwargs.items())) if kwargs else args
-            if self._is_top_level:
-                return first[key] if key in first else first.setdefault(key, function(*args, **kwargs))
-            if key not in results:
-                if not results:
-                    memory.pending.append(results.clear)
-                results[key] = memory.lend(first[key]) if key in first else function(*args, **kwargs)
-            return results[key]
+            if policy.size == 0:
+                return function(*args, **kwargs)
+            key, entries = policy.create_key(args, kwargs), first if self._is_top_level else results
+            if not results and not self._is_top_level:
+                memory.pending.append(results.clear)
+                if policy.size and first:  # the results of the top level take up room
+                    results.update({old: memory.lend(result) for old, result in first.items()})
+            if key in entries:
+                return policy.store(entries, key, entries[key]) if policy.size else entries[key]
+            is_from_top_level = not policy.size and key in first
+            result = memory.lend(first[key]) if is_from_top_level else function(*args, **kwargs)
+            return policy.store(entries, key, result)
 
-        if self._is_top_level and not memory.namespaces:
-            self._sizes[call] = size
+        if self._is_top_level and not memory.namespaces and policy.size != 0:
+            self._policies[call] = policy
         return call
 
     def _find_pure_inputs(self, function: _Function, memo: str | None) -> list[Any] | None:
@@ -106,23 +138,30 @@ class Caches:
 
     def _keep_results(self, name: str, function: Any, inputs: list[Any]) -> None:  # noqa: C901 - closures are fast
         memory, is_lending = self._memory, False
-        compute = function.__wrapped__ if function in self._sizes else function
+        is_memo = function not in self._policies
+        compute = function if is_memo else function.__wrapped__
         may_change = functools.cache(functools.partial(memory.uses.may_change_result, name))
-        current: dict[Any, Any] = {}
+        current, policy = dict[Any, Any](), self._policies.get(function, _UNLIMITED)
+        size, is_typed = policy
 
         def call_carefully(*args: Any, **kwargs: Any) -> Any:
             """Share a result between equal arguments within a call, but only between the same ones across calls."""
-            key = (args, *kwargs.items())
-            if key not in current:
-                values = (*args, *kwargs.values())
-                if _PLAIN.issuperset(map(type, values)):
-                    result = cached(*args, **kwargs)
-                else:
-                    result = spelled(_spell(values), *args, **kwargs)
-                if not current:
-                    memory.pending.append(current.clear)
-                current[key] = memory.lend(result) if is_lending else result
-            return current[key]
+            is_special = kwargs or is_typed or (args and type(args[0]) is int and not is_memo)
+            key = policy.create_key(args, kwargs) if is_special else args
+            if key in current:
+                return policy.store(current, key, current[key]) if size else current[key]
+            if is_lending and len(current) == size:  # a result that is evicted must not return with a rule's changes
+                cached.cache_clear()
+                spelled.cache_clear()
+            values = (*args, *kwargs.values())
+            if _PLAIN.issuperset(map(type, values)):
+                result = cached(*args, **kwargs)
+            else:
+                result = spelled(_spell(values), *args, **kwargs)
+            if not current:
+                memory.pending.append(current.clear)
+            result = memory.lend(result) if is_lending else result
+            return policy.store(current, key, result) if size else current.setdefault(key, result)
 
         def add_plain_entry(*args: Any, **kwargs: Any) -> Any:
             if _PLAIN.issuperset(map(type, (*args, *kwargs.values()))):
@@ -151,9 +190,8 @@ class Caches:
             return result
 
         # CPython tells a single argument 1 from 1.0 without ``typed``, which would slow down every hit.
-        is_typed = not isinstance(compute, FunctionType) or compute.__code__.co_argcount != 1
-        size = self._sizes.get(function)
-        cached = functools.lru_cache(size, typed=is_typed)(functools.wraps(compute)(add_plain_entry))
+        needs_types = not isinstance(compute, FunctionType) or compute.__code__.co_argcount != 1
+        cached = functools.lru_cache(size, typed=needs_types)(functools.wraps(compute)(add_plain_entry))
         spelled = functools.lru_cache(size)(add_spelled_entry)
         for value in inputs:
             if isinstance(value, FunctionType):

@@ -7,6 +7,7 @@ first. The parameter names of public functions are part of the API, because scri
 
 import builtins
 
+from _unicode_digits import is_decimal, is_digit, is_numeric, to_ascii
 from _expressions import early_format, early_repr, early_str, integer, rest
 
 
@@ -96,6 +97,15 @@ def _title(text):
 def _casefold(text):
     # The dotless i is its own folded form, although its capital is I.
     return "\u0131".join([part.lower().upper().lower().replace("\u03c2", "\u03c3") for part in text.split("\u0131")])
+
+
+def _consists_of(text, test):
+    return bool(text) and all(map(test, text))
+
+
+def _is_identifier(text):
+    is_word = _consists_of(text, lambda letter: letter.isalpha() or letter == "_" or is_decimal(letter))
+    return is_word and not is_decimal(text[0])
 
 
 def _zfill(text, width):
@@ -340,11 +350,11 @@ METHODS = {
         "casefold": _casefold,
         "center": _center,
         "expandtabs": _expandtabs,
-        "isalnum": lambda text: bool(text) and all([letter.isalpha() or letter.isdigit() for letter in text]),
+        "isalnum": lambda text: _consists_of(text, lambda letter: letter.isalpha() or is_numeric(letter)),
         "isascii": lambda text: all([ord(letter) < 128 for letter in text]),
-        "isdecimal": lambda text: text.isdigit(),
-        "isidentifier": lambda text: not text[:1].isdigit() and text.replace("_", "a").isalnum(),
-        "isnumeric": lambda text: text.isdigit(),
+        "isdecimal": lambda text: _consists_of(text, is_decimal),
+        "isidentifier": _is_identifier,
+        "isnumeric": lambda text: _consists_of(text, is_numeric),
         "isprintable": lambda text: "\\" not in repr(text.replace("\\", "").replace("'", "")),
         "istitle": lambda text: text.lower() != text.upper() and text == _title(text),
         "ljust": lambda text, width, fill=" ": text + _padding(text, width, fill),
@@ -391,9 +401,11 @@ METHODS = {
         "complex": _complex_power,
         "fromkeys": _fromkeys,
         "hex": _hex,
+        "isdigit": lambda text: _consists_of(text, is_digit),
         "items": _read_pairs,
         "iter": _iterate_calls,
         "lower": lambda text: _change_case(text, lambda letters, at: True, None),
+        "number": to_ascii,
         "pow": _power,
         "str": _create_str,
         "upper": _upper,

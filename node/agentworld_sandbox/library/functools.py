@@ -37,34 +37,50 @@ class partial:
         return f"functools.partial({', '.join([repr(self.func), *map(repr, self.args), *named])})"
 
 
-def wraps(wrapped, assigned=(), updated=()):
-    """Return a decorator that does nothing, because MicroPython cannot set the attributes of a function."""
-    return lambda function: function
+def wraps(wrapped, assigned=("__name__",), updated=()):
+    """Return a decorator that copies the name, which is the only attribute that a function can get in MicroPython."""
+
+    def rename(wrapper):
+        if "__name__" in assigned and hasattr(wrapped, "__name__"):
+            wrapper.__name__ = wrapped.__name__
+        return wrapper
+
+    return rename
 
 
 def lru_cache(maxsize=128, typed=False):
-    """Memoize a function like ``functools.lru_cache``, but ignore ``maxsize`` and ``typed``.
-
-    No size limit is needed: the interpreter's memory is reset after each action or event, which discards the entries
-    that the rules have added.
-    """
     if callable(maxsize) and isinstance(typed, bool):
-        return cache(maxsize)
+        return _memoize(maxsize, 128, typed)
     if maxsize is not None and not isinstance(maxsize, int):
         raise TypeError("Expected first argument to be an integer, a callable, or None")
-    return cache
+    return lambda function: _memoize(function, maxsize, typed)
 
 
 def cache(function):
-    function, results = _check_callable(function), {}
+    return _memoize(function, None, False)
+
+
+def _memoize(function, size, typed):
+    function, results = _check_callable(function), {}  # the least recently used result comes first
+    if size is not None and size <= 0:
+        return wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
 
     def call(*args, **kwargs):
-        key = (args, tuple(kwargs.items())) if kwargs else args
-        if key not in results:
-            results[key] = function(*args, **kwargs)
-        return results[key]
+        key = args
+        if kwargs or typed:
+            key = _MISSING, args, tuple(kwargs.items()), typed and tuple(map(type, args + tuple(kwargs.values())))
+        elif len(args) == 1 and type(args[0]) is int:  # CPython tells a single argument 1 from 1.0
+            key = args[0]
+        result = results.pop(key, _MISSING) if size else results.get(key, _MISSING)
+        if result is _MISSING:
+            results[key] = result = function(*args, **kwargs)
+            if size and len(results) > size:
+                del results[next(iter(results))]
+        elif size:
+            results[key] = result
+        return result
 
-    return call
+    return wraps(function)(call)
 
 
 class cached_property:

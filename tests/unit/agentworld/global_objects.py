@@ -69,6 +69,16 @@ CASES = {
     "cached action": "@functools.cache\ndef f$(action):\n return action.actor\n--\nreturn f$(action)",
     "cached row": "@functools.cache\ndef f$():\n return gold['c']\n--\ngold['c'] = n\nreturn f$()",
     "cached draw": "@functools.lru_cache(1)\ndef f$(k):\n return chance(99)\n--\nreturn [f$(1), f$(2), f$(1)]",
+    "typed cache": (
+        "@functools.lru_cache(typed=True)\ndef f$(x, y):\n return str(y)\n--\nreturn f$(0, 3) + f$(0, 3.0)"
+    ),
+    "int and float": "@functools.cache\ndef f$(x):\n return str(x)\n--\nreturn [f$(1.0), f$(1), f$(True)]",
+    "evicted result": (
+        "@functools.lru_cache(2)\ndef f$(k):\n return [k]\n--\nf$(1).append(n)\nf$(2), f$(3)\nreturn f$(1)"
+    ),
+    "evicted from the top level": (
+        "@functools.lru_cache(2)\ndef f$(k):\n return k and chance(99)\nf$(0)\n--\nreturn [f$(k) for k in (1, 0, 2, 1)]"
+    ),
     "cached result": "@functools.cache\ndef f$():\n return [1, 2, 3]\n--\nshuffle(f$())\nreturn f$()",
     "cached defaultdict": "@functools.cache\ndef f$():\n return defaultdict(int)\n--\nreturn [f$()[n], len(f$())]",
     "cached type": "@functools.cache\ndef f$(x, y):\n return str(x)\n--\nreturn f$(1 if n % 2 else 1.0, 0)",

@@ -181,6 +181,7 @@ EXAMPLES = [
     "dict.keys({'x': 1, 'y': 2, 'z': 3}) | {'a'}, sorted(['b', 'İ', 'ǅ'], key=str.lower)",
     "OrderedDict(a=1), list(itertools.batched('abc', 2)), [list(g) for _, g in list(itertools.groupby('aab'))]",
     "statistics.quantiles([1])",
+    "list({sign * 1.7e9 * 7.5**n for sign in (1, -1) for n in range(24)} | {math.inf, 2**40, 2.0**40, 3e9 + 2j})",
     "(5).is_integer(), (0.5).is_integer()",
     "sorted([{1, 2}, {1}, {1}]), sorted({frozenset([2]), frozenset([1])}, key=sorted)",
     "len('a\\u2003b'.split()), len('a\\u2028b'.splitlines()), len('\\u3000a'.strip()), {1: 2}.keys() | table.keys()",
@@ -211,9 +212,10 @@ UNKNOWABLE = {
     "min({Sheep(1), Sheep(1)}, key=lambda sheep: sheep.age)": "set of Sheep objects",
     "sorted({Sheep(1), Sheep(2)}, key=lambda sheep: chance(10**9))": "set of Sheep objects",
     "sorted([Sheep(1), Sheep(2)], key=id)": "memory address",
-    "sorted({frozenset([1, 2]), frozenset([2, 3])})": "key=sorted",
     "(-8) ** 0.3": "complex power",
 }
+if sys.version_info >= (3, 13):
+    UNKNOWABLE["sorted({frozenset([1, 2]), frozenset([2, 3])})"] = "key=sorted"
 
 
 @pytest.mark.parametrize("mode", ["fast", "native"])

@@ -27,6 +27,7 @@ _RELEASES = {
     "48eb18223800613b": "0.4.0",
     "2102cb887d9018bf": "0.5.0",
     "702c7057adbf73f4": "0.6.0",
+    "991bdf9e8d13d447": "0.7.0",
 }
 """The first release with each interpreter, by its fingerprint.
 

@@ -45,7 +45,7 @@ def _has_other_default_text(result: Result) -> bool:
 def _has_other_class(result: Result) -> bool:
     outcomes = result.cpython, result.sandbox
     if re.match(r"bisect\.\w+\((a=)?\((\{\}|\{[^}]*:|Ordered|Counter|default)", result.code):
-        return result.cpython == "!TypeError"
+        return result.sandbox == "!TypeError"
     return all(text.startswith("!") for text in outcomes) and any(text.startswith(_WRONG_TYPE) for text in outcomes)
 
 
@@ -83,18 +83,6 @@ def _is_unsupported_complex(result: Result) -> bool:
     )
 
 
-def _reads_whole_iterator(result: Result) -> bool:
-    without_rest = {re.sub(r"iterable\([^)]*\)", "", text) for text in (result.cpython, result.sandbox)}
-    is_false = "issuperset" in result.code and result.cpython[:5] == result.sandbox[:5] == "False"
-    is_selected = re.search(r"(issuperset|intersection).*(iter\(|letter)", result.code)
-    return bool(is_selected) and (is_false or len(without_rest) == 1)
-
-
-def _has_other_separator(result: Result) -> bool:
-    without_types = {re.sub(r"bytearray\((b'[^']*')\)", r"\1", text) for text in (result.cpython, result.sandbox)}
-    return bool(re.match(r"\(b'.*partition\(\(bytearray", result.code)) and len(without_types) == 1
-
-
 DIFFERENCES = (
     Difference("Sets have another order"),
     Difference(
@@ -104,10 +92,9 @@ DIFFERENCES = (
     Difference("`sum` compensates"),
     Difference("The last digits", lambda result: "complex" not in result.code and _has_other_digits(result)),
     Difference("`statistics` has", _fails(r"^statistics.*(inf|nan)", "!ValueError")),
-    Difference("Digits are"),
+    Difference("A few letters"),
     Difference("These are missing", _fails(r"\.(hex|fromhex|mapping)\b", "!AttributeError")),
     Difference("`math.log` "),
-    Difference("`lru_cache` ignores"),
     Difference("A loop fails", lambda result: _notices_replaced_keys(result) or _restarts_deque(result), False),
     Difference("The recursion limit"),
     Difference("Sizes and counts", _has_huge_size, False),
@@ -116,12 +103,10 @@ DIFFERENCES = (
     Difference("The text of an exception", _has_other_default_text, False),
     Difference("Encodings are", is_imitated=False),
     Difference("Complex numbers", _is_unsupported_complex, False),
-    Difference("`issuperset` and", _reads_whole_iterator, False),
-    Difference("`partition` of bytes", _has_other_separator, False),
     Difference("`copy` cannot", _fails(r"copy\(\((iter\(|\(letter)", "!TypeError"), False),
     Difference(
-        "Values without a total order",
-        lambda result: re.search(r"sort|largest|smallest", result.code) and "nan" in result.code,
+        "`nsmallest`",
+        lambda result: re.search(r"largest|smallest", result.code) and "nan" in result.code,
         False,
     ),
     Difference("Special methods"),

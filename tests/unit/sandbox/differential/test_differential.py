@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import runpy
 import sys
 
 import pytest
@@ -10,7 +12,7 @@ from tests.effort import seeds
 from tests.readme import ROOT
 from tests.unit.sandbox.differential import loops
 from tests.unit.sandbox.differential.differences import DIFFERENCES, explain
-from tests.unit.sandbox.differential.engines import Case, Result, run_cases
+from tests.unit.sandbox.differential.engines import Case, Result, is_refused, run_cases
 from tests.unit.sandbox.differential.search import search_seed
 
 with_reference = pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the reference is CPython 3.11")
@@ -109,6 +111,48 @@ class Sized:
     def __new__(cls, size):
         return object.__new__(cls)
 
+class Share:
+    def __float__(self):
+        return 0.5
+    def __add__(self, other):
+        return "share +"
+    def __radd__(self, other):
+        return "+ share"
+    def __lt__(self, other):
+        return "share <"
+    def __gt__(self, other):
+        return "share >"
+    def __eq__(self, other):
+        return type(self).__name__
+
+class Bonus(Share):
+    def __radd__(self, other):
+        return "+ bonus"
+
+class Stake(Share):
+    pass
+
+class Route(tuple):
+    def __radd__(self, other):
+        return "+ route"
+
+def misses(decorator, *calls):
+    seen = []
+    cached = decorator(lambda *args, **named: seen.append([args, named]))
+    for call in calls:
+        cached(**call) if isinstance(call, dict) else cached(*call)
+    return repr(seen)
+
+def rest_after(method, items):
+    items = iter(items)
+    return method(items), list(items)
+
+def found_as_keys(wrap):
+    numbers = [sign * base * 2**power for sign in (1, -1) for base in (1, 1767225605001) for power in range(0, 99, 3)]
+    keys = [wrap(number) for number in numbers]
+    containers = set(keys), dict.fromkeys(keys)
+    return [all(wrap(kind(number)) in items for number in numbers) for items in containers for kind in (float, complex)]
+
 def sorted_while_changed(items):
     items.sort(key=lambda item: (items.append(0), items.pop(), item))
 
@@ -163,6 +207,23 @@ WRITTEN_CASES = [
     "type('a\\0', (), {})",
     "'{0:{1:{2}}}'.format('a', 's', '')",
     "[list(group) for _, group in list(itertools.groupby('aab'))]",
+    "found_as_keys(lambda x: x), found_as_keys(lambda x: (x, True)), found_as_keys(lambda x: frozenset([x, 0]))",
+    "{1} & {1.0, 2}, {1, 2} & {1.0}, {1} & {1.0}, {1, 2} & {1.0, 2.0, 3}, {1}.intersection([1.0, 2])",
+    "misses(functools.lru_cache(typed=True), [3], [3.0], [3], [1, 2], [1, 2.0], {'x': 1}, {'x': True})",
+    "misses(functools.cache, [1], [1.0], [True], [1, 2], [1.0, 2], {'x': 1}, {'x': 1.0}, [(), (('x', 1),)])",
+    "misses(functools.lru_cache(2), *'abacbac'), misses(functools.lru_cache(0), 'a', 'a', [[]])",
+    "functools.wraps(filled)(lambda: 0).__name__, functools.cache(filled).__name__",
+    "rest_after({1, 2}.issuperset, [1, 3, 2]), rest_after({1, 2}.intersection, [2, 5, 1, 7])",
+    "b'a,b'.partition(bytearray(b',')), bytearray(b'a,b').rpartition(b',')",
+    "bisect.bisect({0: 1, 1: 5}, 3)",
+    "1.5 + Share(), 1j + Share(), 1.5 < Share(), 0.5 == Share(), sum([0.5, Share()])",
+    "1.5 - Share()",
+    "Share() + Bonus(), Share() + Stake(), Share() < Stake(), Share() == Stake(), (1,) + Route(), Route() + Route()",
+    "'a\\vb\\fc\\x1cd\\x1fe\\x85f\\u2028g\\r\\nh\\xa0'.splitlines(True), b'a\\vb\\x85c\\rd'.splitlines()",
+    "[[test(c) for c in '7a\\xb2\\xbd\\u0663\\u4e09\\u2013'] for test in (str.isdecimal, str.isdigit, str.isnumeric)]",
+    "'m\\xb2'.isidentifier(), '\\u0663'.isidentifier(), int('\\xa0\\uff11\\u0663'), float('\\u0663.5')",
+    "'m\\xb2'.isalnum(), 'm\\u2013'.isalnum()",
+    "int('\\xb2')",
 ]
 
 
@@ -172,3 +233,44 @@ def test_classes_and_rare_calls_have_the_outcome_of_cpython():
     source = f"{CLASSES}CASES = [{', '.join(f'lambda: ({case})' for case in WRITTEN_CASES)}]\n"
     results = run_cases(source, [Case(case, [index]) for index, case in enumerate(WRITTEN_CASES)])
     assert [result for result in results if not result.cpython == result.sandbox == result.fast] == []
+
+
+SORTING = """
+def outcome(size, spread, streak, reverse):
+    keys, seed, digest = [], size, [0]
+    while len(keys) < size:
+        seed = (seed * 75 + 74) % 65537
+        start, step = seed % spread, seed % 3 - 1
+        keys += [float("nan")] if seed % 41 == 0 else [start + step * at for at in range(1 + seed // 7 % streak)]
+
+    def compare(first, second):
+        digest[0] = (digest[0] * 31 + first * 7 + second) % 1000003
+        return -1 if keys[first] < keys[second] else 0
+
+    order = sorted(range(size), key=functools.cmp_to_key(compare), reverse=reverse)
+    return repr([digest, order, sorted(keys, reverse=reverse)])
+"""
+
+
+@with_reference
+@pytest.mark.slow
+def test_a_sort_compares_the_same_pairs_as_in_cpython():
+    settings = itertools.product((2, 7, 63, 64, 129, 300, 700), (5, 1000), (1, 20, 200), (False, True))
+    results = run_cases(SORTING, [Case(str(arguments), arguments) for arguments in settings])
+    assert [result.code for result in results if result.cpython != result.sandbox] == []
+
+
+@with_reference
+def test_the_table_of_digits_is_that_of_cpython():
+    table = runpy.run_path(str(ROOT / "node/agentworld_sandbox/library/_unicode_digits.py"))
+    bounds = [ord(letter) for name in ("_ZEROS", "_OTHER_DIGITS", "_OTHER_NUMERALS") for letter in table[name]]
+    letters = {*filter(str.isnumeric, map(chr, range(0x30000)))}
+    for letter in letters | {chr(bound + offset) for bound in bounds for offset in (-1, 0, 10)}:
+        found = [table[name](letter) for name in ("is_decimal", "is_digit", "is_numeric")]
+        assert found == [letter.isdecimal(), letter.isdigit(), letter.isnumeric()], hex(ord(letter))
+
+
+@pytest.mark.parametrize("code", ["x is 'buy'", "1000 is not x", "x is -6", "x is 0.0", "0 < x is b''"])
+def test_the_build_refuses_the_identity_of_a_literal(code):
+    assert is_refused(f"x = 0\n{code}")
+    assert not is_refused("x = 0\nx is None, x is not True, x is ..., x is 256, x is -5, 1000 < x is x")
