@@ -187,6 +187,8 @@ EXAMPLES = [
     "len('a\\u2003b'.split()), len('a\\u2028b'.splitlines()), len('\\u3000a'.strip()), {1: 2}.keys() | table.keys()",
     "'éa'.strip('è'), 'aé'.rstrip('©'), 'é'.strip('ã©'), '«ü»'.strip('«»'), '₭€'.lstrip('₭')",
     "b'a\\xa9'.strip(b'\\xa9')",
+    "[sha256(repr(list({f(n) for n in range(1900)}))) for f in (str, lambda n: n * -77, lambda n: divmod(n, 40))]",
+    "list(set(range(2500))) == list(range(2500)), list({str(n) for n in range(1700)} - {'7'} | {1, 2})[::100]",
     "[(c.upper(), c.lower(), c.isalpha(), c.isupper(), c.islower(), c.isdigit()) for c in map(chr, range(174, 888))]",
     "math.fsum([1e308, 1e308, -1e308]), math.fsum([math.inf, -math.inf]), math.fsum([-0.0]), pow(7, 5, 3), pow(2, -1)",
 ]

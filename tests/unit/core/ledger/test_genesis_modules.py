@@ -19,7 +19,7 @@ from agentworld_core.ledger.genesis import (
     genesis_hash,
     genesis_state,
 )
-from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, Genesis, GenesisModule, genesis_module
+from agentworld_core.messages import GENESIS_LIMIT, MAX_GENESIS_MODULE_BYTES, Genesis, GenesisModule, genesis_module
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.sandbox import SandboxMissing
@@ -48,9 +48,11 @@ def module_manifest(**fields: Any) -> dict[str, Any]:
     return {**manifest, "subscriptions": listening, "wasm_hash": content_id(CODE), **fields}
 
 
-def with_modules(*modules: GenesisModule) -> Genesis:
+def with_modules(*modules: GenesisModule, **parameters: Any) -> Genesis:
     directory = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov",))
-    genesis = dataclasses.replace(make_genesis(directory), modules=modules, signatures=())
+    genesis = make_genesis(directory)
+    changed = dataclasses.replace(genesis.parameters, **parameters)
+    genesis = dataclasses.replace(genesis, parameters=changed, modules=modules, signatures=())
     return add_signature(genesis, signer("gov"))
 
 
@@ -160,17 +162,26 @@ def padded_code(size: int) -> bytes:
     return CODE + b"\0" + bytes([length & 0x7F | 0x80, length >> 7 & 0x7F | 0x80, length >> 14]) + body
 
 
-def test_genesis_modules_are_accepted_up_to_the_size_limit():
+def test_genesis_modules_of_version_7_are_accepted_up_to_the_size_limit():
     size = MAX_GENESIS_MODULE_BYTES - len(encode_value(module_manifest()))
     code = padded_code(size)
     assert len(code) == size
-    genesis = with_modules(genesis_module(module_manifest(wasm_hash=content_id(code)), code))
+    genesis = with_modules(genesis_module(module_manifest(wasm_hash=content_id(code)), code), rules=7)
     assert read_artifact(StateDraft(genesis_state(genesis)), content_id(code)) == code
     assert len(encode(genesis)) < 1024 * 1024
     chain_from_genesis(genesis)
     more = padded_code(size + 1)
     with pytest.raises(InvalidField, match="917504 bytes together"):
-        check_genesis(with_modules(genesis_module(module_manifest(wasm_hash=content_id(more)), more)))
+        check_genesis(with_modules(genesis_module(module_manifest(wasm_hash=content_id(more)), more), rules=7))
+
+
+def test_a_genesis_of_version_8_may_have_as_much_code_as_a_running_world(monkeypatch):
+    code = padded_code(2 * MAX_GENESIS_MODULE_BYTES)
+    genesis = with_modules(genesis_module(module_manifest(wasm_hash=content_id(code)), code))
+    check_genesis(decode(Genesis, encode(genesis), limit=GENESIS_LIMIT))
+    monkeypatch.setattr("agentworld_core.ledger.genesis.MAX_TOTAL_BYTES", len(code) - 1)
+    with pytest.raises(InvalidField, match="bytes of code together"):
+        check_genesis(genesis)
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def test_modules_are_sorted_by_id() -> None:
         pytest.param(source(counter__wasm=CODE), "spec.genesis.modules[0].artifact", id="no manifest"),
         pytest.param(source(counter__wasm=CODE, manifest__json=b"{"), "manifest.json", id="manifest is not JSON"),
         pytest.param(
-            source(counter__wasm=CODE + bytes(2**20), manifest__json=MANIFEST),
+            source(counter__wasm=CODE + bytes(2**22), manifest__json=MANIFEST),
             "ConfigMap counter, counter.wasm",
             id="code too large",
         ),

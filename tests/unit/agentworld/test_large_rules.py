@@ -1,0 +1,58 @@
+"""Rules that nodes accept also work in an in-process world, however many and large they are."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld.world import PROTOCOL_VERSION, World
+from agentworld_cli.app import app
+from agentworld_core.errors import InvalidField
+
+pytestmark = pytest.mark.slow
+
+RULE = '@on("{0}.go")\ndef go(state, action):\n    return len(TEXT)\n'
+MANY_KINDS = 'for number in range(300):\n    on(f"long.a{number}")(go)\n'
+
+
+def write_script(folder: Path, name: str, *, size: int = 0, more: str = "") -> Path:
+    (path := folder / f"{name}.py").write_text(
+        f"from agentworld import on\nTEXT = '{'x' * size}'\n{RULE.format(name)}{more}"
+    )
+    return path
+
+
+@pytest.mark.parametrize("mode", [{}, {"fast": True}, {"native": True}], ids=["signed", "fast", "native"])
+def test_a_world_takes_ten_scripts(tmp_path: Path, mode: dict[str, bool]) -> None:
+    world = World([write_script(tmp_path, f"part{number}") for number in range(10)], strict=True, **mode)
+    assert world.agent("ada").act("part9.go").results == {"part9": 0}
+    assert world.verify().actions == 2
+
+
+def test_a_module_of_3_mib_works_in_archives_forks_and_the_debugger(tmp_path: Path) -> None:
+    script, archive = write_script(tmp_path, "long", size=1_400_000, more=MANY_KINDS), tmp_path / "run.tar"
+    world = World(script, strict=True)
+    world.agent("ada").act("long.a299")
+    world.export(archive)
+    assert archive.stat().st_size > 3 * 2**20
+    script.write_text(script.read_text().replace("len(TEXT)", "len(TEXT) + 1"))
+    for fork in (world.fork("other", script), World.from_source(archive, script)):
+        assert fork.agent("ada").act("long.go").results == {"long": 1_400_001}
+    debugged = CliRunner().invoke(app, ["debug", "--source", str(archive), "--from", "1", str(script)])
+    assert "1 of 1 actions" in debugged.output
+    options = ["--source", str(archive), "--as", "other", "--module", str(script), "--data", str(tmp_path / "other")]
+    assert (forked := CliRunner().invoke(app, ["fork", *options])).exit_code == 0, forked.output
+
+
+@pytest.mark.parametrize(
+    ("size", "more", "message"), [(300_000, "", "917504 bytes together"), (0, MANY_KINDS, "0 to 16 items")]
+)
+def test_version_7_keeps_its_limits(tmp_path: Path, size: int, more: str, message: str) -> None:
+    token = PROTOCOL_VERSION.set(7)
+    try:
+        with pytest.raises(InvalidField, match=message):
+            World(write_script(tmp_path, "long", size=size, more=more))
+    finally:
+        PROTOCOL_VERSION.reset(token)
