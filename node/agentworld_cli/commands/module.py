@@ -119,9 +119,10 @@ def build(
         write_atomically(manifest_file, json.dumps(manifest, indent=2).encode() + b"\n")
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field="--into", value=file) from error
-    subscriptions = {
-        name: kinds for item in manifest["subscriptions"] for name, kinds in item.items() if name != "stage"
-    }
+    subscriptions: dict[str, list[str]] = {}
+    for item in manifest["subscriptions"]:
+        name = "action_kinds" if "action_kinds" in item else "event_kinds"
+        subscriptions.setdefault(name, []).extend(item[name])
     summary = {"module": str(file), "manifest": str(manifest_file), "bytes": len(built.code), **subscriptions}
 
     def print_text() -> None:

@@ -240,6 +240,15 @@ def test_check_prints_the_content_hash_of_the_file() -> None:
 
 
 @pytest.mark.slow
+def test_build_lists_the_kinds_of_all_subscriptions(tmp_path: Path) -> None:
+    kinds = [f"lake.a{number:02}" for number in range(20)]
+    (script := tmp_path / "lake.py").write_text(
+        f"from agentworld import on\nfor kind in {kinds}: on(kind)(lambda *_: 1)"
+    )
+    assert json.loads(invoke("build", script, "-o", "json").stdout)["action_kinds"] == kinds
+
+
+@pytest.mark.slow
 def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
