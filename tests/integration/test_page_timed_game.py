@@ -240,7 +240,7 @@ async def test_owner_sees_each_row_once_and_a_chart_of_the_prices(game: Game) ->
     assert f"{1000 - sum(PRICES)}" not in await seen.run("document.querySelector('.agents').innerText")
     await seen.run("[...modules.querySelectorAll('th button')].find((one) => one.innerText === 'paid').focus()")
     await seen.press("Enter")
-    await seen.shows("#modules tr:nth-child(2)", f"{max(PRICES)} bob")
+    await seen.shows("#modules tr:nth-child(2)", f"bob {max(PRICES)}")
     assert await seen.run("document.activeElement.innerText") == "paid"
 
 
