@@ -51,8 +51,9 @@ def encode_tables(tables: Mapping[str, Any], version: int = MAX_PROTOCOL_VERSION
         if not is_id(module_id) or not table or "/" in table:
             raise InvalidField("has a key that is not MODULE.TABLE", field="rows", value=name, remedy=remedy)
         max_key_bytes = MAX_KEY_BYTES - len(RowRecord.key(module_id, f"{table}/"))
+        rows = read_table(content, f"rows[{name!r}]", keeps_types=version >= ORDERED_VALUES)
         with storing(("floats", "ordered") if version >= ORDERED_VALUES else ("floats",)):
-            encoded[module_id, table] = _encode_table(content, f"rows[{name!r}]", max_key_bytes=max_key_bytes)
+            encoded[module_id, table] = _encode_table(rows, max_key_bytes=max_key_bytes)
     return encoded
 
 
@@ -209,9 +210,9 @@ def _describe_row_changes(module_id: str, start: Tree, before: Tree, after: Tree
             yield from describe_changes(path, decode_value(given), decode_value(old), decode_value(new))
 
 
-def _encode_table(content: Any, field: str, *, max_key_bytes: int) -> dict[str, bytes]:
+def _encode_table(given: Iterable[tuple[str, Any, str]], *, max_key_bytes: int) -> dict[str, bytes]:
     rows: dict[str, bytes] = {}
-    for key, row, place in read_table(content, field):
+    for key, row, place in given:
         try:
             key_bytes, rows[key] = len(key.encode()), _encode_given_row(row, place)
         except UnicodeError as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -26,8 +26,11 @@ CONVERSION_REMEDIES = {
 }
 
 
-def read_table(content: Any, field: str) -> Iterator[tuple[str, Any, str]]:
-    """Yield the key, the content and the place for error messages of each row. Raises InvalidField for bad data."""
+def read_table(content: Any, field: str, *, keeps_types: bool) -> Iterator[tuple[str, Any, str]]:
+    """Yield the key, the content and the place for error messages of each row. Raises InvalidField for bad data.
+
+    With ``keeps_types``, a Counter, a defaultdict or a named tuple in a row is refused instead of made plain.
+    """
     libraries = {kind.__module__.partition(".")[0] for kind in type(content).__mro__}
     has_gaps = hasattr(content, "iterrows") or not libraries.isdisjoint(_DATA_LIBRARIES)
     seen: dict[str, Any] = {}
@@ -40,7 +43,7 @@ def read_table(content: Any, field: str) -> Iterator[tuple[str, Any, str]]:
                 remedy = "number the rows with reset_index(), or choose unique keys with set_index(...)"
             raise InvalidField("occurs twice", field=place, remedy=remedy)
         seen[key] = given_key
-        row = _to_data(given_row, place, ("row",), has_gaps=has_gaps)
+        row = _to_data(given_row, place, ("row",), has_gaps=has_gaps, keeps_types=keeps_types)
         if row is None:
             remedy = "leave it out, or use an empty dict"
             if "pandas" in libraries:
@@ -148,13 +151,25 @@ def _to_key(given: Any, place: str) -> str:
     raise InvalidField(f"has the key {given!r:.80} of type {type(given).__name__}", field=place, remedy=remedy)
 
 
-def _to_data(value: Any, place: str, path: tuple[str | int, ...], *, has_gaps: bool) -> Any:
+def _unwrap_exactly(value: Any, place: str, path: tuple[str | int, ...]) -> Any:
+    """Like ``unwrap``, but raise InvalidField for a container that would lose its default or its field names."""
+    if isinstance(value, Counter | defaultdict):
+        plain, remedy = "dict", "convert it with dict()"
+    elif isinstance(value, tuple) and hasattr(value, "_asdict"):
+        plain, remedy = "tuple", "convert it with _asdict() or tuple()"
+    else:
+        return unwrap(value)
+    problem = f"a value of type {type(value).__name__} would come back as a plain {plain}"
+    raise InvalidField(f"{'.'.join(map(str, path))}: {problem}", field=place, remedy=remedy)
+
+
+def _to_data(value: Any, place: str, path: tuple[str | int, ...], *, has_gaps: bool, keeps_types: bool) -> Any:
     """Return a part of a row as data that a rule can store. ``path`` leads to that part."""
     if len(path) > DEEPEST:
         raise InvalidField(f"may be nested {DEEPEST} deep", field=place, remedy="refer to other rows by their keys")
     sequence_type = tuple if isinstance(value, tuple) else list
     if type(value) not in SCALAR_TYPES and type(value) not in (dict, list):
-        value = unwrap(value)
+        value = _unwrap_exactly(value, place, path) if keeps_types else unwrap(value)
     if value is None or isinstance(value, str | bytes):
         return value
     if isinstance(value, int):
@@ -169,12 +184,18 @@ def _to_data(value: Any, place: str, path: tuple[str | int, ...], *, has_gaps: b
         problem = f"a float must be finite, not {value}"
         remedy = "use None for a missing number" if math.isnan(value) else "replace it with a large number or None"
     elif isinstance(value, list | tuple | range):
-        return sequence_type(_to_data(item, place, (*path, at), has_gaps=has_gaps) for at, item in enumerate(value))
+        return sequence_type(
+            _to_data(item, place, (*path, at), has_gaps=has_gaps, keeps_types=keeps_types)
+            for at, item in enumerate(value)
+        )
     elif isinstance(value, Mapping):
         keys = [key if type(key) is str else _to_key(key, place) for key in value]
         if len(set(keys)) == len(keys):
             items = zip(keys, value.values(), strict=True)
-            return {key: _to_data(item, place, (*path, key), has_gaps=has_gaps) for key, item in items}
+            return {
+                key: _to_data(item, place, (*path, key), has_gaps=has_gaps, keeps_types=keeps_types)
+                for key, item in items
+            }
         problem, remedy = f"two keys become {Counter(keys).most_common(1)[0][0]!r}", "rename one of them"
     else:
         problem = f"a value of type {type(value).__name__} cannot be stored exactly"

@@ -6,6 +6,7 @@ import datetime
 import enum
 import io
 import random
+from collections import Counter, defaultdict, namedtuple
 from decimal import Decimal
 from pathlib import Path
 
@@ -70,6 +71,26 @@ def test_a_value_that_would_change_is_refused_everywhere(agents, value):
     for agent in agents:
         with pytest.raises(MalformedEncoding):
             agent.action("m.act", value=value)
+
+
+@pytest.mark.parametrize(
+    ("value", "plain", "remedy"),
+    [
+        (Counter("aab"), {"a": 2, "b": 1}, "convert it with dict()"),
+        (defaultdict(list, a=[1]), {"a": [1]}, "convert it with dict()"),
+        (namedtuple("Cell", "x y")(3, 4), [3, 4], "convert it with _asdict() or tuple()"),
+    ],
+)
+def test_a_container_that_a_rule_would_not_get_back_is_refused_in_a_row(value, plain, remedy):
+    for row, path in ((value, "row"), ({"seen": [value]}, "row.seen.0")):
+        with pytest.raises(InvalidField, match=f"{path}: a value of type {type(value).__name__} would") as caught:
+            stored({"ada": row})
+        assert caught.value.remedy == remedy
+    assert decode_value(encode_tables({"m.t": {"ada": value}}, 7)["m", "t"]["ada"]) == plain
+
+
+def test_a_table_can_be_a_counter_and_have_named_tuples_as_keys():
+    assert stored(Counter([namedtuple("Cell", "x y")(3, 4)])) == {"3,4": 1}
 
 
 @pytest.mark.skipif(np.finfo(np.longdouble).nmant <= 52, reason="needs a machine whose longdouble exceeds 64 bits")
