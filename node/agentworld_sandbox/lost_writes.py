@@ -74,9 +74,9 @@ def _find_table_holders(scopes: Scopes) -> set[Variable]:
             ]
     holders = {variable for source, variable in flows if variable and not calls.isdisjoint(ast.walk(source))}
     receivers = defaultdict[Variable | None, list[Variable]](list)
-    for source, variable in flows:
+    for value, variable in flows:
         if variable:
-            for origin in set(map(scopes.resolve, ast.walk(source))):
+            for origin in set(map(scopes.resolve, ast.walk(value))):
                 receivers[origin].append(variable)
     pending = list(holders)
     while pending:
