@@ -15,8 +15,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from agentworld_core import messages
-from agentworld_core.codec import decode, decode_value, encode, encode_nested, encode_value
+from agentworld_core import codec, messages
+from agentworld_core.codec import decode, encode, encode_nested, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.state_reader import READABLE, StateReader
@@ -24,6 +24,9 @@ from agentworld_core.world.modules.state_records import RowRecord
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 from tests.unit.fuzz.mutate import mutated, mutated_tree
+
+decode_sorted = getattr(codec, "decode_sorted", codec.decode_value)
+"""The release has only one decoder, which accepts only sorted maps."""
 
 _SUBCLASSES = [type("Special", (type(plain),), {})(plain) for plain in (b"a", 1.5, "a", [1], (1,), {"b": 1, "a": 2})]
 _USUAL = [None, True, 0, 23, 24, -25, 2**64 - 1, -(2**63), 1.5, 0.0, -0.0, "", "a", "é", b"", b"\xd8\x2a"]
@@ -65,7 +68,7 @@ def run_codec(rng: random.Random) -> Iterator[str]:
         except AgentWorldError:
             continue
         for data in (value_data, mutated(rng, [value_data]), mutated(rng, [value_data])):
-            yield describe(decode_value, data)
+            yield describe(decode_sorted, data)
         for data in (message_data, mutated(rng, [message_data]), mutated(rng, [message_data])):
             yield describe(decode, type(sample), data)
 

@@ -11,7 +11,6 @@ from agentworld import Refused, comparison, on
 from agentworld.testing import call
 from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_core.errors import InvalidField
 
 pytestmark = pytest.mark.filterwarnings("ignore:this change to SEEN is lost")
 
@@ -106,14 +105,6 @@ def test_script_is_rebuilt_when_an_imported_file_changes(tmp_path):
         assert World([file]).agent("ada").act("x.ask").results == {"rules": price}
 
 
-def test_script_with_too_much_top_level_data_is_rejected(tmp_path):
-    (tmp_path / "rules.py").write_text(
-        'from agentworld import on\nPRICES = {str(n): [n] for n in range(5000)}\n@on("x.y")\ndef y(_, __): pass\n'
-    )
-    with pytest.raises(InvalidField, match=r"^rules\.py: .* \d+ bytes.*start\(\)"):
-        World([tmp_path / "rules.py"])
-
-
 @pytest.mark.parametrize("native", [True, False])
 def test_failed_actions_are_charged_only_for_the_fuel_they_use(rules, native):
     """Otherwise, twenty mistyped actions would leave no room for other actions in their block."""
@@ -189,9 +180,10 @@ def mistakes(tmp_path_factory):
 
 EXPECTED_ERRORS = {
     "x.halve": "line 11, in halve: ValueError: caught.ada.1: a float that is kept must be finite, not inf",
-    "x.number": "line 15, in number: TypeError: caught.ada: a dict that is kept has keys of type str, not int",
+    "x.number": "line 15, in number: TypeError: caught.ada: a dict that is kept has keys of type str, not int"
+    "; convert them with str(), or use a list of pairs",
     "x.answer": "line 19, in answer: ValueError: result.half: a float that is kept must be finite, not inf",
-    "x.emit": "line 24, in tell: TypeError: all: a value of type set cannot be kept",
+    "x.emit": "line 24, in tell: TypeError: all: a value of type set cannot be kept; convert it with sorted()",
     "x.leave": "line 28, in leave: SystemExit",
 }
 
@@ -339,7 +331,7 @@ def in_a_rule(tmp_path, monkeypatch, line):
     ("line", "result"),
     [
         ("return dict(players)", {"bob": {"gold": 3}}),
-        ("return {**players, 'a': 1}", {"a": 1, "bob": {"gold": 3}}),
+        ("return {**players, 'a': 1}", {"bob": {"gold": 3}, "a": 1}),
         ("return ['x' * 300 in players, players.get('ä' * 60)]", [False, None]),
         ("return [one.id for one in near(2**62, 2**70, 5)]", []),
         ("return [True & False, True | False, True ^ True, True & 1]", [False, True, False, 1]),

@@ -16,11 +16,11 @@ from jsonschema import Draft202012Validator
 
 from agentworld import Refused, Script
 from agentworld.testing import call
-from agentworld.values import kept
 from agentworld.world import World
 from agentworld_client import description
 from agentworld_client.description import example
 from agentworld_client.errors import ActionNotTaken
+from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.modules.rule_schema import Signatures
@@ -220,7 +220,7 @@ def test_payload_validation_agrees_with_the_jsonschema_library(described, payloa
 @settings(deadline=None, max_examples=50)
 @given(payloads(7))
 def test_the_call_helper_refuses_the_same_payloads_as_the_published_schema(lake, described, payload):
-    says = refusal("lake.sail", described["actions"]["lake.sail"], kept(payload))
+    says = refusal("lake.sail", described["actions"]["lake.sail"], decode_value(encode_value(payload)))
     with pytest.raises(Refused) if says else nullcontext() as refused:
         call(lake.sail, {}, payload)  # which compares both interpreters
     assert not says or str(refused.value) == says[:256]
