@@ -62,13 +62,6 @@ class _NewType:
     __ror__ = __or__
 
 
-class _TypedDict:
-    def __new__(cls, *args, **kwargs):
-        if cls is _TypedDict:
-            return type(args[0], (cls,), {"__annotations__": tuple(args[1])})
-        return dict(*args, **kwargs)
-
-
 _ITERATORS = (enumerate, filter, map, reversed, zip, type(iter([])), type(item for item in ()))
 _SEQUENCES = (bytearray, bytes, collections.deque, list, range, str, tuple)
 _SETS = (set, frozenset, type({}.keys()))
@@ -172,7 +165,7 @@ typing.Set, typing.Text = set, str
 typing.Annotated = _Form(lambda arguments: arguments[0])
 typing.Optional = _Form(lambda arguments: _Union([arguments[0], None]))
 typing.Union = _Form(_Union)
-typing.NewType, typing.TypedDict, typing.runtime_checkable = _NewType, _TypedDict, _runtime_checkable
+typing.NewType, typing.runtime_checkable = _NewType, _runtime_checkable
 typing.TypeVar = lambda *args, **kwargs: _Anything()
 typing.assert_never = _assert_never
 typing.assert_type = typing.reveal_type = lambda value, *args: value

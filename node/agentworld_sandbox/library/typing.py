@@ -1,8 +1,14 @@
 """A stub of Python's ``typing`` for rule scripts. MicroPython ignores annotations, so the names only have to exist."""
 
 TYPE_CHECKING = False
-TypedDict = dict
 Protocol = object
+
+
+class TypedDict:
+    def __new__(cls, *args, **kwargs):
+        if cls is TypedDict:
+            return type(args[0], (cls,), {"__annotations__": tuple(args[1])})
+        return dict(*args, **kwargs)
 
 
 class _Anything:

@@ -188,3 +188,29 @@ def test_a_subclass_cannot_be_stored_but_can_be_sent(tmp_path, mode):
         assert repr(world.agent("ada").act("odd.send", name=name).results["odd"]) == expected
         assert repr(world.events("odd.sent")[-1].data["it"]) == expected
     world.verify()
+
+
+TYPED_DICTS = """
+from typing import TypedDict
+from agentworld import on, rows
+
+class Account(TypedDict):
+    gold: int
+
+class Savings(Account):
+    at: tuple
+
+@on("bank.open")
+def open_account(state, action):
+    state["own"] = rows("accounts")["ada"] = Savings(gold=1, at=(1, 2))
+    return type(Account(gold=1)) is dict
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+def test_a_call_of_a_typed_dict_gives_a_plain_dict_that_can_be_stored(tmp_path, mode):
+    (tmp_path / "bank.py").write_text(TYPED_DICTS, encoding="utf-8")
+    world = World(tmp_path / "bank.py", strict=True, **MODES[mode])
+    assert world.agent("ada").act("bank.open").results == {"bank": True}
+    assert world.rows("bank", "accounts")["ada"] == world.module_state("bank")["own"] == {"gold": 1, "at": (1, 2)}
