@@ -257,11 +257,11 @@ spec:
                   rules:
                     description: Initial protocol version, which defines the result of every action. Use spec.governance.rules
                       to upgrade a running world. The default is the newest version. Nodes that do not support the version
-                      exit with the error newer_format. Fixed at creation. Defaults to 7.
+                      exit with the error newer_format. Fixed at creation. Defaults to 8.
                     type: integer
                     format: int32
                     minimum: 1
-                    maximum: 7
+                    maximum: 8
                   maxStateBytes:
                     description: Initial size limit of the world's state, in bytes. Defaults to 134217728 (128 MiB). Nodes
                       need about four times as much memory. Use spec.governance.maxStateBytes to change the limit of a running
@@ -4537,7 +4537,7 @@ spec:
                     type: integer
                     format: int32
                     minimum: 3
-                    maximum: 7
+                    maximum: 8
                   fuelLimit:
                     description: Fuel for one call of a rule, which is set through a proposal; see the condition LimitsApplied.
                       If omitted, the world keeps its limit. Requires protocol version 7 or later.
