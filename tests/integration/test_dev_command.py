@@ -108,7 +108,7 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
         submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
         caught = await run_cli(*submit)
         assert (caught.returncode, "lake returned 97" in caught.stdout) == (0, True), caught.stdout + caught.stderr
-        await dev.says('lake.caught {"fish": 3')
+        await dev.says('lake.caught {"agent": ')
 
         lake.write_text(LAKE.replace("if not 1 <=", "if not 50 <="), encoding="utf-8")
         await dev.says("lake 1.0.1 is active")
