@@ -8,7 +8,10 @@ import re
 import tokenize
 import unicodedata
 
-STRING_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*+)\2|\#[^\n]*""", re.DOTALL)
+# Plain text is taken in one piece, which saves memory. A possessive group would match wrongly before Python 3.11.5.
+STRING_OR_COMMENT = re.compile(
+    rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:[^\\"']++|\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL
+)
 _ESCAPE = re.compile(rb"\\(?:N\{([^}]*)\}|.)", re.DOTALL)
 
 
