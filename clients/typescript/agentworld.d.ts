@@ -170,6 +170,7 @@ export type PlayerWorld = {
 	clock_ms: number | null;
 	clock_now_ms: number | null;
 	clock_rate: number | null;
+	has_beats: boolean;
 };
 /**
  * An agent's view of the world after the block at `height`.

@@ -35,7 +35,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncod
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
 from agentworld_core.text_input import decode_text
-from agentworld_core.values import AS_GIVEN, EVENT_PAYLOAD, SORTED, Order
+from agentworld_core.values import AS_GIVEN, EVENT_DOCUMENT, SORTED, Order
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import AT_GENESIS
 from agentworld_core.world.modules.manifest import ENTRIES, FLOATS_EXPORT, ORDER_EXPORT, REDUCER, SYSTEM_LIMITS
@@ -316,8 +316,7 @@ def _read_input(
     is_json = _is_json(file, content)
     if not is_json and state is None:
         return content
-    event_order = Order(parts={"payload": EVENT_PAYLOAD}, rest=SORTED)
-    order = Order(parts={"state": AS_GIVEN, "event": event_order}, rest=SORTED) if keeps_order else SORTED
+    order = Order(parts={"state": AS_GIVEN, "event": EVENT_DOCUMENT}, rest=SORTED) if keeps_order else SORTED
     try:
         value = parse(content, field="--input", order=order) if is_json else decode_value(content)
     except MalformedEncoding as error:

@@ -25,7 +25,7 @@ const MAX_KEY_CHANGES = 16; // during one read
  * @typedef {{
  *   world_id: string, key_scope: string, is_fork: boolean, rules: number, height: number, time_ms: number,
  *   now_ms: number, paused: boolean, description: any, agent_id?: string, stalled?: boolean,
- *   clock_ms: number | null, clock_now_ms: number | null, clock_rate: number | null,
+ *   clock_ms: number | null, clock_now_ms: number | null, clock_rate: number | null, has_beats: boolean,
  * }} PlayerWorld
  */
 
