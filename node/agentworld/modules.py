@@ -21,7 +21,7 @@ from agentworld_core.messages import MAX_GENESIS_MODULES, GenesisModule, genesis
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.manifest import ORDER_EXPORT
 from agentworld_core.world.modules.provenance import have_same_source
-from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing, check_exports
+from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxMissing, has_export
 from agentworld_core.world.modules.script_names import file_of
 from agentworld_util.extras import how_to_install
 from agentworld_util.input_files import read_file
@@ -105,9 +105,7 @@ def build_module(module: LoadedModule, *, native: bool) -> GenesisModule:
 def _with_recorded_code(built: GenesisModule, code: bytes) -> GenesisModule:
     """Return the module as the release of a recorded build had it. The state root of a study covers its manifest."""
     manifest: dict[str, Any] = {**manifest_of(built, "modules"), "wasm_hash": content_id(code)}
-    try:
-        check_exports(code, (ORDER_EXPORT,))
-    except InvalidModule:
+    if not has_export(code, ORDER_EXPORT):
         manifest["exports"] = [name for name in manifest["exports"] if name != ORDER_EXPORT]
     return genesis_module(manifest, code)
 

@@ -49,7 +49,7 @@ from agentworld_core.world.modules.sandbox import (
     InvalidModule,
     ModuleCall,
     Readable,
-    check_exports,
+    has_export,
 )
 from agentworld_core.world.modules.state_records import ActiveRecord
 from agentworld_supervisor.module_files import build as build_module
@@ -207,7 +207,7 @@ def run_module(
         agentworld module run counter.wasm --input input.json --state counter.state
     """
     code = read_code(file)
-    floats, keeps_order = _declares(code, FLOATS_EXPORT), _declares(code, ORDER_EXPORT)
+    floats, keeps_order = has_export(code, FLOATS_EXPORT), has_export(code, ORDER_EXPORT)
     call_input = _read_input(input_file, state, entry, floats=floats, keeps_order=keeps_order)
     fixture = StateFixture(world, keeps_order=keeps_order)
     result = _create_caller(code, fuel, fixture.reader())(entry, call_input)
@@ -294,14 +294,6 @@ def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) ->
         if isinstance(single_output, dict) and "new_state" in single_output and "state" in value:
             value["state"] = single_output["new_state"]
     return {"items": items, "answers": len(answers), "fuel_of_batch": batch_result.fuel_used, "fuel_of_calls": fuel}
-
-
-def _declares(code: bytes, export: str) -> bool:
-    try:
-        check_exports(code, (export,))
-    except InvalidModule:
-        return False  # if the code has another fault, the call reports it
-    return True
 
 
 def _read_input(
