@@ -264,7 +264,7 @@ class MemoryGateway(GatewayClient):
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not has_news():
-                    # If the program moves the time itself, it may go on to cause the news within the real time.
+                    # A program that calls ``World.step`` may still cause an event before the real timeout.
                     if self._chain.state.time_ms >= end_ms and self.timekeeper.has_beaten:
                         return
                     await self.timekeeper.wait_for_block(subject, is_poll=True)

@@ -1,7 +1,7 @@
 """Find out what the tasks of an event loop are waiting for.
 
-A task that awaits other tasks, or a queue that they fill, cannot continue by itself. One that awaits a timer, a socket
-or a thread can. asyncio has no public interface that tells them apart, so this module reads the future that a task
+A task that awaits other tasks, or a queue that they fill, is blocked on them. One that awaits a timer, a socket or a
+thread is not. asyncio has no public interface that tells them apart, so this module reads the future that a task
 awaits and its stack of coroutines. Anything that it does not recognize counts as work in progress, which holds a
 world's time back, so that an agent never loses time to a wrong guess.
 """

@@ -3,7 +3,7 @@
 The unit is the task and not the agent, because one task may play many agents, and an agent may listen in one task while
 it thinks in another. A task is a *member* if it runs or was started inside ``async with world.connect``, or if it acts,
 waits or calls ``World.step``. A context variable carries the membership to new tasks. While a task waits for a block, a
-watcher looks at all members. If none of them can continue by itself, the watcher commits the next beat. That moment
+watcher looks at all members. If all of them are blocked on the world, the watcher commits the next beat. That moment
 does not depend on the speed of the machine, and so neither do the blocks.
 
 Other tasks of the program may be agents that have not connected yet, or a loop that is going to call ``World.step``.
@@ -63,7 +63,7 @@ _MEMBERSHIPS = ContextVar[tuple[_Membership, ...]]("memberships", default=())
 
 
 class _Wait:
-    """A task's wait for the next block. ``is_poll`` means that it ends by itself within ``MAX_POLL_SECONDS``."""
+    """A task's wait for the next block. ``is_poll`` means that it times out within ``MAX_POLL_SECONDS``."""
 
     def __init__(self, subject: str, *, rank: int, is_poll: bool):
         self.subject, self.rank, self.is_poll = subject, rank, is_poll
@@ -118,7 +118,7 @@ class Timekeeper:
         """Reset the facts that last until all connections are closed."""
         self._newcomers = _Membership()
         self.has_beaten = False
-        """Whether time has passed by itself."""
+        """Whether the watcher has committed a beat."""
         self._has_stepped = False
         self._idle_beats = 0
 
@@ -145,7 +145,7 @@ class Timekeeper:
 
     @contextmanager
     def holding(self) -> Iterator[None]:
-        """Keep time from passing by itself, for agents whose decisions are made outside the event loop."""
+        """Suspend automatic beats, for agents whose decisions are made outside the event loop."""
         self._holds += 1
         try:
             yield

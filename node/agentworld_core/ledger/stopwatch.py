@@ -90,7 +90,7 @@ class Stopwatch:
     def ran_ms(self) -> int | None:
         """Return the running time that a block may state now, or None if all time since the latest block counts.
 
-        The time of a paused world advances only if the user steps to the next beat, and that counts in full.
+        The time of a paused world advances only when the user steps to the next beat. The whole step is running time.
         """
         return self._ran_ms if self._is_interrupted and self.last.activity is not Activity.PAUSED else None
 

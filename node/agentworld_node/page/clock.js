@@ -1,4 +1,4 @@
-// The world's two times, and the elements that count down by them.
+// Track `clock_ms` and `time_ms`, and render countdowns for both.
 //
 // The world's clock (`clock_ms`) stands still while the world does not run. Only the gateway can tell what it shows, so
 // a countdown follows the gateway's readings, and shows no number without a recent one.
