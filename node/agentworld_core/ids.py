@@ -19,7 +19,8 @@ _ID, _HASH, _KEY_ID = (re.compile(pattern) for pattern in (ID_PATTERN, HASH_PATT
 _KIND = re.compile(r"[a-z][a-z0-9]*(\.[a-z][a-z0-9_]*){0,3}")
 
 # Bare matchers for hot paths. Unlike ``is_id`` and the other predicates, they accept only strings.
-id_match, hash_match, key_id_match, kind_match = _ID.fullmatch, _HASH.fullmatch, _KEY_ID.fullmatch, _KIND.fullmatch
+id_match, hash_match, key_id_match = _ID.fullmatch, _HASH.fullmatch, _KEY_ID.fullmatch
+kind_match = functools.lru_cache(maxsize=256)(_KIND.fullmatch)  # callers check the length first
 KIND_LENGTH = 64
 
 ID_GRAMMAR = "use 1 to 63 lower-case letters, digits or '-', starting and ending with a letter or digit"

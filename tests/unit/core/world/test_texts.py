@@ -235,6 +235,7 @@ def test_kernel_imports_nothing_new_that_could_raise_a_hashed_error() -> None:
         "encode_ordered",
         "encode_value",
         "encode_with",
+        "fast_value",
         "find_float",
         "is_hash",
         "is_id",
