@@ -158,7 +158,7 @@ async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: 
             return world["time_ms"] > world["now_ms"] + 5000
 
         async def shows_time_of_block() -> bool:
-            return await read_seconds() == -(((await client.player_world())["time_ms"] - deadline_ms) // 1000)
+            return await read_seconds() == (deadline_ms - (await client.player_world())["time_ms"]) // 1000
 
         await game.local.control().time({"do": "pause"})
         await seen.shows("#state", "Paused")
@@ -173,7 +173,7 @@ async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: 
 
 async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_connection(game: Game) -> None:
     seen = await game.open_as_player()
-    async with game.local.client() as client:
+    async with game.local.client("aurora-gateway-0") as client:  # each node notices a pause at its own moment
         deadline_ms = (await client.player_world())["clock_ms"] + 300_000
         await set_notes(seen, ends_at_ms=deadline_ms)
         await seen.shows("#deadline", "ends_at", "in 4 min")
@@ -183,7 +183,7 @@ async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_c
 
         async def shows_time_left(selector: str) -> bool:
             world = await client.player_world()
-            minutes, seconds = divmod(-((world["clock_now_ms"] - deadline_ms) // 1000), 60)
+            minutes, seconds = divmod((deadline_ms - world["clock_now_ms"]) // 1000, 60)
             text = await seen.run(f"document.querySelector('{selector} time[datetime^=PT]')?.textContent ?? ''")
             return world["now_ms"] > paused_at_ms + 2000 and text.startswith(f"in {minutes} min {seconds:02} s")
 

@@ -70,13 +70,13 @@ function describeDistance(seconds) {
 
 function showDistance(element) {
   const ms = distanceTo(element.ms);
-  const seconds = ms === null ? null : Math.ceil(ms / 1000);
+  const seconds = ms === null ? null : Math.trunc(ms / 1000); // rounding up would show time that nobody has
   // A time that has passed stays so without a reading.
-  const isAhead = seconds === null ? !view.past && element.ms > reading?.ms : seconds > 0;
+  const isAhead = seconds === null ? !view.past && element.ms > reading?.ms : ms > 0;
   const text = seconds === null && !isAhead && !view.past ? "passed" : describeDistance(seconds);
   if (element.firstChild.textContent !== text) element.firstChild.textContent = text;
   element.classList.toggle("ahead", isAhead);
-  element.classList.toggle("urgent", seconds > 0 && seconds <= URGENT_SECONDS);
+  element.classList.toggle("urgent", ms > 0 && seconds <= URGENT_SECONDS);
 }
 
 const allTimes = () => [...document.querySelectorAll("time")];
