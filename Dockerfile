@@ -3,7 +3,7 @@
 #   docker build --target node -t localhost/agent-world/node:dev .
 #   hack/cluster/cluster image node operator        (builds with buildah if Docker is not available)
 #
-# BASE is any Debian-like image with Python 3.11 or newer and its venv module. The dependencies are in layers that do
+# BASE is any Debian-like image with Python 3.14 or newer and its venv module. The dependencies are in layers that do
 # not depend on our code, so that an image builds and loads in seconds after a code change.
 ARG BASE=python:3.15-slim-bookworm
 

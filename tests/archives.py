@@ -11,7 +11,4 @@ def extract(archive: Path | bytes, directory: Path) -> None:
     """Extract a trusted archive, given as a path or as its content."""
     content = archive if isinstance(archive, bytes) else archive.read_bytes()
     with tarfile.open(fileobj=io.BytesIO(content)) as opened:
-        if hasattr(tarfile, "data_filter"):
-            opened.extractall(directory, filter="data")
-        else:  # Python 3.11.2 of Debian 12 has no extraction filters
-            opened.extractall(directory)
+        opened.extractall(directory, filter="data")

@@ -18,7 +18,7 @@ from agentworld_core.access import ServerCertificate
 class Authority:
     """A CA with a new key. ``pem`` is its certificate. With a ``parent``, it is an intermediate CA.
 
-    A plain CA uses no key identifiers and no key usage, which Python refuses by default from 3.13 on.
+    A plain CA uses no key identifiers and no key usage, which Python refuses by default.
     """
 
     def __init__(

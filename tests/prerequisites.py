@@ -9,7 +9,7 @@ import pytest
 
 needs_nodejs = pytest.mark.skipif(
     shutil.which("node") is None,
-    reason="Node.js 20 or newer is not on the PATH; install it, for example with `apt-get install nodejs`",
+    reason="Node.js 26 or newer is not on the PATH; install it",
 )
 
 

@@ -28,4 +28,6 @@ class IssuerKey:
         return {**fields, "kid": self.key_id}
 
     def sign(self, claims: dict[str, Any], **headers: Any) -> str:
-        return jwt.encode(claims, self.private_key, self.algorithm, headers={"kid": self.key_id, **headers})
+        return jwt.encode(
+            claims, jwt.Key.load(self.private_key, self.algorithm), headers={"kid": self.key_id, **headers}
+        )

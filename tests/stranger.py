@@ -189,7 +189,7 @@ class Stranger:
         async with aiohttp.ClientSession(url, connector=connector, timeout=timeout) as session:
             try:
                 first = await self._request(session, ("GET", "/v1/status"), {})
-            except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError):
+            except aiohttp.ClientOSError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError:
                 return []  # the port speaks another protocol
             self.channels[address].add(scheme)
             as_page = {"Origin": origin or url, "X-Forwarded-For": "127.0.0.1"}

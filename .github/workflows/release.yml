@@ -25,7 +25,7 @@ jobs:
       - run: hack/release check "$GITHUB_REF_NAME"
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.14"
       - run: hack/release images
       - name: Check that the images start, because no other workflow runs them on arm64
         run: |
@@ -52,7 +52,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.14"
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -4039,7 +4039,7 @@ function readClaims(token) {
 }
 function builtinModule(name, setting) {
   if (typeof globalThis.process?.getBuiltinModule === "function") return process.getBuiltinModule(name);
-  throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
+  throw invalidSetting(setting, "works only in Node.js; remove it");
 }
 var invalidSetting = (setting, problem) => new GatewayError(`${setting}: ${problem}`, { code: "invalid_field", retryable: false });
 async function resolveToken(token) {

@@ -59,13 +59,16 @@ function declareTypes() {
   const directory = mkdtempSync(join(PACKAGES, "..", "types-")); // TypeScript finds @types/node in the parent
   const compilerOptions = {
     checkJs: true,
+    strict: false,
     strictNullChecks: true,
     skipLibCheck: true,
-    target: "es2024",
+    target: "es2025",
     module: "preserve",
     declaration: true,
     emitDeclarationOnly: true,
+    rootDir: resolve(PAGE),
     outDir: ".",
+    types: ["node"],
   };
   try {
     const files = [resolve(PAGE, "client.js")];
@@ -73,7 +76,8 @@ function declareTypes() {
     const command = [join(PACKAGES, "typescript/bin/tsc"), "--project", directory];
     const { status } = spawnSync(process.execPath, command, { stdio: ["ignore", process.stderr, process.stderr] });
     if (status !== 0) throw new Error("the client's types are inconsistent; fix the errors that tsc printed above");
-    const [types] = generateDtsBundle([{ filePath: join(directory, "client.d.ts"), output: { noBanner: true } }]);
+    const output = { noBanner: true, exportReferencedTypes: true };
+    const [types] = generateDtsBundle([{ filePath: join(directory, "client.d.ts"), output }]);
     // This file is the client's reference, and its comments would name source files that the package does not have.
     return HEADER + types.replaceAll(/import\("\.\/\w+\.js"\)\./g, "");
   } finally {

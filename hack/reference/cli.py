@@ -110,7 +110,7 @@ def page() -> str:
 def load_programs() -> tuple[Any, Any]:
     """Return the root commands of ``agentworld`` and ``kubectl agentworld``, with all their subcommands.
 
-    The types of commands and parameters are in click or in a private module of typer, depending on its version.
+    The types of commands and parameters are in a private module of typer.
     """
     for module in MODULES.values():
         import_module(module)
@@ -181,7 +181,11 @@ def _name(param: Any) -> str:
     if param.param_type_name == "argument":
         return _code(param.metavar)
     names = [*sorted(param.opts, key=len), *param.secondary_opts]
-    value = "" if param.is_flag else f" {param.metavar or '|'.join(param.type.choices)}"
+    value = (
+        ""
+        if param.is_flag
+        else f" {param.metavar or '|'.join(choice.value for choice in param.type_descriptor.choices)}"
+    )
     return _code(", ".join(names) + value)
 
 
@@ -209,7 +213,7 @@ def _default(param: Any) -> str:
 def _describe(param: Any) -> str:
     """Return the help of a parameter, with its range and environment variable."""
     sentences = [_escape(param.help.partition(_DEFAULT_PREFIX)[0])]
-    minimum, maximum = getattr(param.type, "min", None), getattr(param.type, "max", None)
+    minimum, maximum = param.min, param.max
     if maximum is not None:
         sentences.append(f"Range: {minimum} to {maximum}.")
     elif minimum is not None:

@@ -199,7 +199,7 @@ def _parameters(arguments: ast.arguments) -> Iterator[str]:
         yield f"*{ast.unparse(arguments.vararg)}"
     elif arguments.kwonlyargs:
         yield "*"
-    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     if arguments.kwarg:
         yield f"**{ast.unparse(arguments.kwarg)}"
 

@@ -8,13 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import TypeVar
 
-_T = TypeVar("_T")
 _canceled: ContextVar[Future[None] | None] = ContextVar("canceled", default=None)
 
 
-def run_cancelable(function: Callable[[], _T], canceled: Future[None]) -> _T:
+def run_cancelable[T](function: Callable[[], T], canceled: Future[None]) -> T:
     """Call a function. Canceling the future notifies the callbacks that the function passes to ``on_cancel``."""
     token = _canceled.set(canceled)
     try:

@@ -51,5 +51,5 @@ def read_entry(code: bytes, key: str) -> dict[str, Any]:
     """Return a map from a module's description, or an empty one."""
     try:
         return dict(json.loads(custom_section(code, DESCRIPTION))[key])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return {}  # the description is optional, and the kernel does not validate it

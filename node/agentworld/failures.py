@@ -16,7 +16,6 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, cast
 
-from agentworld.values import alone
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning, RuleFailure
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
@@ -202,7 +201,6 @@ def collect_warnings() -> Iterator[list[Warning]]:
 
 def _describe_rules(path: Path, source: bytes, kind: str) -> str:
     """Return a line of text for each rule of a script that subscribes to a kind."""
-    with alone:
-        tree = ast.parse(source)
+    tree = ast.parse(source)
     rules = rules_triggered_by(tree, kind)
     return "".join(f'\n  rule: File "{path.name}", line {rule.lineno}, in {rule.name}' for rule in rules)

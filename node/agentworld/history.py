@@ -49,7 +49,7 @@ def read_history(
     token: str | None = None,
     ca_file: Path | str | None = None,
     progress: bool = False,
-) -> Generator[dict[str, Any], None, None]:
+) -> Generator[dict[str, Any]]:
     """Yield the rows that ``agentworld events`` prints, as dicts for ``pandas.DataFrame``. For example::
 
         balances = pandas.DataFrame(read_history("world.tar", table="accounts"))
@@ -83,7 +83,7 @@ def read_history(
     )
 
 
-def _collect_rows(batches: AsyncGenerator[list[Record], None]) -> Generator[dict[str, Any], None, None]:
+def _collect_rows(batches: AsyncGenerator[list[Record]]) -> Generator[dict[str, Any]]:
     with open_table() as table:
         run_in_steps(batches, table.add)
         for rows in table.read_batches():
@@ -98,7 +98,7 @@ async def _read_batches(
     genesis_hash: str | None,
     access: Mapping[str, Any],
     shows_progress: bool,
-) -> AsyncGenerator[list[Record], None]:
+) -> AsyncGenerator[list[Record]]:
     bar: Iterator[int] = iter(())
 
     def advance(height: int, _goal: int) -> None:
@@ -124,7 +124,7 @@ def _format_bound(bound: Bound | None) -> int | str | None:
     return format_iso(bound.time_ms)
 
 
-def _read_bucket(kinds: Collection[str], options: Mapping[str, object]) -> Generator[dict[str, Any], None, None]:
+def _read_bucket(kinds: Collection[str], options: Mapping[str, object]) -> Generator[dict[str, Any]]:
     """Run ``agentworld events`` in a subprocess, because a thread of obstore could abort this program at exit."""
     flags = [f"--{name}={value}" for name, value in options.items() if value is not None]
     command = agentworld_command("events", "--output=json", *flags, "--", *kinds)

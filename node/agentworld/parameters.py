@@ -251,7 +251,7 @@ def _replace_value(file: _File, name: str, value: object, *, imports: Mapping[st
         raise script_error(file.name, old.lineno, f"{name} is assigned more than once", remedy)
     try:
         default = ast.literal_eval(old)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         remedy = "to use it as a parameter, assign a literal value"
         raise script_error(file.name, old.lineno, f"{name} is computed", remedy) from None
     annotation = _without_final(declared)
@@ -278,8 +278,7 @@ def _parse(name: str, source: bytes) -> tuple[list[bytes], ast.Module]:
     """Return a file's lines, numbered as in its syntax tree, and the tree. Raises InvalidField for bad syntax."""
     text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     try:
-        with alone:
-            return text.split(b"\n"), ast.parse(text.decode())
+        return text.split(b"\n"), ast.parse(text.decode())
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         line, message = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
         raise script_error(name, line, message, "correct the line") from None

@@ -6,12 +6,9 @@ import multiprocessing
 import sys
 from collections.abc import Callable, Iterable
 from importlib.util import find_spec
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def progress_bar(items: Iterable[_T], label: str = "steps", *, total: int | None = None) -> Iterable[_T]:
+def progress_bar[T](items: Iterable[T], label: str = "steps", *, total: int | None = None) -> Iterable[T]:
     """Return the same items, and show on standard error how many the loop has finished and how much time remains.
 
     ``label`` names the items. Pass ``total`` if they have no length. For example::
@@ -27,7 +24,7 @@ def progress_bar(items: Iterable[_T], label: str = "steps", *, total: int | None
         return items
     from tqdm import tqdm
 
-    create_bar: Callable[..., Iterable[_T]] = tqdm
+    create_bar: Callable[..., Iterable[T]] = tqdm
     # Without ipywidgets, tqdm.auto would print a warning before it falls back to a text bar.
     if in_notebook and find_spec("ipywidgets"):
         from tqdm.auto import tqdm as widget

@@ -11,7 +11,6 @@ import functools
 from collections.abc import Iterator
 from typing import Any
 
-from agentworld.values import alone
 from agentworld_client.scripts.script_calls import ScriptCall, find_calls
 from agentworld_core.world.modules.rule_schema import Signatures, type_arguments
 from agentworld_core.world.modules.script_names import Definition, Namespace
@@ -26,19 +25,18 @@ def find_row_schemas(module_id: str, source: bytes, imports: tuple[tuple[str, by
     schemas: dict[str, Schema] = {}
     if not any(b"Rows" in text for text in (source, *dict(imports).values())):
         return schemas
-    with alone:
-        script = Namespace(ast.parse(source.decode("utf-8-sig")), dict(imports))
-        for namespace in filter(None, [script, *map(script.open, script.modules)]):
-            types = _StoredTypes("", namespace.tree, namespace)
-            calls: dict[ast.expr, ScriptCall] = {call.node: call for call in find_calls(namespace.tree, "rows")}
-            for annotation, value in types.find_annotated_values():
-                if value not in calls:
-                    continue
-                call = calls[value]
-                table = types.text(call.argument(0, "table"))
-                is_own = call.argument(1, "module") is None or types.text(call.argument(1, "module")) in ("", module_id)
-                if table and is_own and (schema := types.row_schema(annotation)):
-                    schemas.setdefault(table, schema)
+    script = Namespace(ast.parse(source.decode("utf-8-sig")), dict(imports))
+    for namespace in filter(None, [script, *map(script.open, script.modules)]):
+        types = _StoredTypes("", namespace.tree, namespace)
+        calls: dict[ast.expr, ScriptCall] = {call.node: call for call in find_calls(namespace.tree, "rows")}
+        for annotation, value in types.find_annotated_values():
+            if value not in calls:
+                continue
+            call = calls[value]
+            table = types.text(call.argument(0, "table"))
+            is_own = call.argument(1, "module") is None or types.text(call.argument(1, "module")) in ("", module_id)
+            if table and is_own and (schema := types.row_schema(annotation)):
+                schemas.setdefault(table, schema)
     return schemas
 
 
@@ -91,7 +89,7 @@ class _StoredTypes(Signatures):
     def _type_schema(self, annotation: ast.expr) -> Schema:
         try:
             return super()._type_schema(annotation)
-        except (ValueError, TypeError, SyntaxError):
+        except ValueError, TypeError, SyntaxError:
             return {}
 
     def _named_type_schema(self, annotation: ast.expr) -> Schema:
@@ -140,7 +138,7 @@ class _StoredTypes(Signatures):
             if "anyOf" in schema:  # a range limits each member that has a size
                 return {"anyOf": [choice | self._metadata_schema(item, choice) for choice in schema["anyOf"]]}
             added = super()._metadata_schema(item, schema)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return {}
         return {} if "description" in added else added
 

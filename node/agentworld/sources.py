@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, asynccontextmanager, closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld.file_tracking import find_trackers, untracked
 from agentworld_client.audit.archive import ArchiveSource
@@ -30,8 +30,6 @@ from agentworld_core.messages import GENESIS_LIMIT
 from agentworld_util.child_process import agentworld_command
 from agentworld_util.extras import how_to_install
 from agentworld_util.os_errors import system_refused
-
-_T = TypeVar("_T")
 
 
 def read_state(
@@ -71,13 +69,13 @@ def read_state(
         raise GatewayError(error.as_dict(), status=0) from error  # programs catch this class for a data directory
 
 
-def run_to_completion(coroutine: Coroutine[Any, Any, _T]) -> _T:
+def run_to_completion[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine from synchronous code, and return its result."""
-    result: _T = _call_outside_loop(asyncio.run, coroutine)
+    result: T = _call_outside_loop(asyncio.run, coroutine)
     return result
 
 
-def run_in_steps(items: AsyncGenerator[_T, None], take: Callable[[_T], object]) -> None:
+def run_in_steps[T](items: AsyncGenerator[T], take: Callable[[T], object]) -> None:
     """Pass each item to ``take``, from synchronous code. In a notebook, an interrupt then waits for only one."""
 
     async def step() -> bool:
@@ -95,7 +93,7 @@ def run_in_steps(items: AsyncGenerator[_T, None], take: Callable[[_T], object]) 
         _call_outside_loop(runner.close)
 
 
-def _call_outside_loop(function: Callable[..., _T], *arguments: object) -> _T:
+def _call_outside_loop[T](function: Callable[..., T], *arguments: object) -> T:
     """Call a function that runs an event loop. It needs its own thread if a loop is running, as in a notebook."""
     if not _has_event_loop():
         return function(*arguments)

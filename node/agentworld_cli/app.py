@@ -22,7 +22,7 @@ import textwrap
 from collections.abc import Callable
 from enum import Enum
 from importlib import import_module
-from typing import Annotated, Any, TypeVar, get_args
+from typing import Annotated, Any, get_args
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -120,7 +120,7 @@ class Group(TyperGroup):
         try:
             return super().invoke(ctx)
         except Exception as error:
-            # The class of usage errors is in click or in a private module of typer, depending on the version of typer.
+            # The class of usage errors is in a private module of typer.
             if getattr(error, "exit_code", None) == USAGE and hasattr(error, "message"):
                 error.message = redact_urls(error.message)
             raise
@@ -177,8 +177,6 @@ app = typer.Typer(
     context_settings=CONTEXT_SETTINGS,
 )
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
-
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
     """Create a group of subcommands named ``name`` inside the group ``within``."""
@@ -200,12 +198,12 @@ def _has_other_source(options: dict[str, Any]) -> bool:
     return bool(options.get("source") or options.get("node"))
 
 
-def command(
+def command[Function: Callable[..., Any]](
     group: typer.Typer,
     name: str | None = None,
     *,
     skips_gateway: Callable[[dict[str, Any]], object] = _has_other_source,
-) -> Callable[[_Function], _Function]:
+) -> Callable[[Function], Function]:
     """Return a decorator that registers a function or coroutine function as a command of ``group``.
 
     The command gets an ``--output`` option. The function returns an Answer, which is printed in that format and sets
@@ -218,7 +216,7 @@ def command(
     then need not run.
     """
 
-    def register(function: _Function) -> _Function:
+    def register(function: Function) -> Function:
         signature = inspect.signature(function, eval_str=True)
 
         @functools.wraps(function)

@@ -93,5 +93,5 @@ async def _fetch_schemas(gateway: str) -> Mapping[str, Any]:
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS), GatewayClient(gateway, patience=0) as client:
             return actions_of(await client.description())
-    except (AgentWorldError, TimeoutError, LookupError):
+    except AgentWorldError, TimeoutError, LookupError:
         return PAYLOADS

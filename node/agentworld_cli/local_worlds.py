@@ -345,7 +345,7 @@ def _world_name(world_dir: Path) -> str | None:
     try:
         manifests = json.loads((world_dir / MANIFESTS_FILE).read_text())
         return next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
-    except (OSError, ValueError, LookupError, TypeError, StopIteration):
+    except OSError, ValueError, LookupError, TypeError, StopIteration:
         # A world with a genesis and keys exists even if its manifests are unreadable. ``up`` reports that error.
         return world_dir.name if (world_dir / "genesis.cbor").exists() and (world_dir / "keys").is_dir() else None
 
@@ -355,7 +355,7 @@ def _client_scheme(world_dir: Path) -> str:
     try:
         manifests = json.loads((world_dir / MANIFESTS_FILE).read_text())
         has_tls = any(item["spec"]["gateway"]["tls"] is not None for item in manifests if item["kind"] == "World")
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return "http"
     return "https" if has_tls else "http"
 

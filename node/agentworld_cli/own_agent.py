@@ -19,7 +19,7 @@ def default_agent_id(world: Genesis | PlayerWorld) -> str:
     """Return the agent of the token, or else the login name, or ``me`` if the user has none, as in some containers."""
     try:
         return agent_of_token(world) or id_like(getpass.getuser()) or "me"
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return "me"
 
 

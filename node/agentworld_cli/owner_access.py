@@ -118,7 +118,7 @@ def find_pod_endpoint(url: str) -> Endpoint | None:
         return None
     try:
         data = POD_ACCESS_FILE.read_bytes()
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return None  # a user who may not read the file is an ordinary client
     except OSError as error:
         raise system_refused(error, "cannot read the node's access file") from error

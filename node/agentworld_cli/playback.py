@@ -37,7 +37,7 @@ from agentworld_node.storage.filesystem import UnsyncedFiles
 from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from agentworld_util.files import write_atomically
 
-Recording = AsyncGenerator[Genesis | BlockBundle | int, None]
+Recording = AsyncGenerator[Genesis | BlockBundle | int]
 """A stream of the genesis, the recording's height, and then each block. A growing recording repeats its height.
 
 The node serves the recording until the stream ends.

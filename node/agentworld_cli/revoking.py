@@ -103,7 +103,7 @@ async def finish_revocation(
         shared.show()
     try:
         revoked = await confirm()
-    except (AgentWorldError, asyncio.CancelledError):
+    except AgentWorldError, asyncio.CancelledError:
         if shared is not None and output is Output.json:
             print_json(shared.document)
         raise

@@ -73,7 +73,7 @@ def retry_after_header_ms(headers: Mapping[str, str]) -> int:
     try:
         now = email.utils.parsedate_to_datetime(headers["Date"]).timestamp()
         return max(0, int((email.utils.parsedate_to_datetime(header).timestamp() - now) * 1000))
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         return 0
 
 
@@ -286,7 +286,7 @@ def refusal(
         # Some proxies respond with an error object too, whose code is the HTTP status.
         if not isinstance(document, dict) or not isinstance(document.get("code"), str):
             raise TypeError("expected an error object with a code")
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return no_gateway(url, status, headers)
     error = GatewayError(document, status=status)
     if error.code == TlsRequired.code:

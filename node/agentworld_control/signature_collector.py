@@ -14,7 +14,7 @@ import functools
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar, cast
+from typing import cast
 
 from agentworld_control.backend import Backend, HasSigners
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -28,9 +28,6 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, add_signature
 
 log = logging.getLogger(__name__)
-
-_T = TypeVar("_T")
-_Signable = TypeVar("_Signable", Directory, Revocation)
 
 
 class SignatureCollector:
@@ -152,12 +149,14 @@ class SignatureCollector:
         documents = [draft.document for draft in self._known_drafts]
         return [item for item in documents if isinstance(item, Revocation) and item.key_id == unsigned.key_id]
 
-    def merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
+    def merge_known_signatures[Signable: (Directory, Revocation)](
+        self, document: Signable, revoked: Collection[str]
+    ) -> Signable:
         """Return the document with the signatures from all known drafts of it, if it still needs any."""
         draft = self.waiting(document, revoked)
         if draft is None:
             return document
-        return cast("_Signable", functools.reduce(Draft.merged, self._known_drafts, draft).document)
+        return cast("Signable", functools.reduce(Draft.merged, self._known_drafts, draft).document)
 
 
 class PartySignatureCollector(SignatureCollector):
@@ -254,9 +253,9 @@ class PartySignatureCollector(SignatureCollector):
         return replace(self._cosigner, revoked={*revoked, *self._cosigner.revoked})
 
 
-def sign_for_governance(
-    home: Backend, topology: Topology, document: _T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
-) -> _T:
+def sign_for_governance[T](
+    home: Backend, topology: Topology, document: T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
+) -> T:
     """Return the document signed with each of the backend's governance keys that is in ``trusted`` and not revoked.
 
     This includes keys that have been removed from the World's spec, because the active directory trusts them until the

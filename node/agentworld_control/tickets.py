@@ -61,7 +61,7 @@ class TicketKey:
         if serial:
             claims[SERIAL_CLAIM] = serial
         # Without the optional header typ, the QR code of a link is smaller.
-        return jwt.encode(claims, self._private_key(), algorithm="EdDSA", headers={"typ": None})
+        return jwt.encode(claims, jwt.Key.load(self._private_key(), "EdDSA"), headers={"typ": None})
 
     def _private_key(self) -> Ed25519PrivateKey:
         return Ed25519PrivateKey.from_private_bytes(bytes.fromhex(self.secret))

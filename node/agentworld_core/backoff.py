@@ -5,14 +5,11 @@ This module only computes delays, in whichever unit the caller uses. The caller 
 
 from __future__ import annotations
 
-from typing import TypeVar
-
-_Number = TypeVar("_Number", int, float)
 # A failure count can grow without limit, and a large power of two would overflow a float.
 _MAX_DOUBLINGS = 32
 
 
-def backoff_delay(failures: int, *, initial: _Number, maximum: _Number) -> _Number:
+def backoff_delay[Number: (int, float)](failures: int, *, initial: Number, maximum: Number) -> Number:
     """Return the delay after a number of consecutive failures, which must be at least 1.
 
     The delay is ``initial`` after the first failure and doubles with each further one. It never exceeds ``maximum``.

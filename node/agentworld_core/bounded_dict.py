@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable
-from typing import Any, Self, TypeVar
-
-_K = TypeVar("_K")
-_V = TypeVar("_V")
+from typing import Any, Self
 
 
-class BoundedDict(OrderedDict[_K, _V]):
+class BoundedDict[K, V](OrderedDict[K, V]):
     """An ordered dict that evicts its oldest entries when it has more than ``max_size``.
 
     Eviction is first in, first out: reading or overwriting an entry does not renew it. For least-recently-used
@@ -24,11 +21,11 @@ class BoundedDict(OrderedDict[_K, _V]):
         super().__init__()
         self.max_size = max_size
 
-    def __setitem__(self, key: _K, value: _V) -> None:
+    def __setitem__(self, key: K, value: V) -> None:
         super().__setitem__(key, value)
         self._evict()
 
-    def set_all(self, items: Iterable[tuple[_K, _V]]) -> None:
+    def set_all(self, items: Iterable[tuple[K, V]]) -> None:
         """Set all items first, and only then evict the oldest entries."""
         for key, value in items:
             super().__setitem__(key, value)

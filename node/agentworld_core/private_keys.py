@@ -31,7 +31,7 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
             command = f'cp {file} {file}.open && ssh-keygen -p -N "" -f {file}.open'
         remedy = f"create a copy without the passphrase: {command}"
         raise InvalidField("is protected by a passphrase", field=field, remedy=remedy) from None
-    except (ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError):
+    except ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError:
         problem = "is not a readable private key: it is damaged, a public key, or in another format"
         remedy = "use OpenSSH format, or PKCS#8 as PEM, DER or base64. A seed of 32 bytes alone is not such a key"
         raise InvalidField(problem, field=field, remedy=remedy) from None
@@ -42,7 +42,7 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
     return key.private_bytes_raw()
 
 
-def _load(data: bytes, field: str) -> PrivateKeyTypes:
+def _load(data: bytes, field: str) -> PrivateKeyTypes | serialization.SSHPrivateKeyTypes:
     """Call the loader of the data's format. Raises TypeError if the key has a passphrase."""
     with suppress(ValueError):
         return serialization.load_der_private_key(data, None)

@@ -87,7 +87,7 @@ class TokenRevocations:
         """Return the record that ``encode`` has stored, or None if the content is damaged."""
         try:
             return read_spec(TokenRevocations, prune_to_schema(TokenRevocations, json.loads(stored)))
-        except (ValueError, RecursionError, InvalidField):
+        except ValueError, RecursionError, InvalidField:
             return None
 
     @functools.cached_property

@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
@@ -18,7 +18,6 @@ from agentworld_util.os_errors import reason_of, remedy_of
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # A modification time is trusted to reveal later writes only once it is this old.
 MIN_MTIME_AGE_NS = 1_000_000_000
@@ -68,7 +67,7 @@ def read_settings(path: Path) -> NodeSettings:
     return read_json(path, "settings_file", NodeSettings.from_dict)
 
 
-def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
+def read_json[T](path: Path, field: str, parse: Callable[[Any], T]) -> T:
     """Read a JSON file and convert it with ``parse``. Raises InvalidField, naming ``field``, if either step fails."""
     try:
         return parse(json.loads(path.read_bytes()))
@@ -79,7 +78,7 @@ def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
         raise InvalidField(f"cannot be read: {error}", field=field, value=path) from error
 
 
-class WatchedFile(Generic[T]):
+class WatchedFile[T]:
     """The last valid content of a file that is polled with ``reload``.
 
     If the file is missing or invalid, the previous content stays in effect and the error is logged once. An empty

@@ -40,14 +40,13 @@ _UNSUPPORTED_SYNTAX: dict[str, tuple[str, str]] = {
     "Global": ("global", "store the value in the state: global variables are reset for each call"),
     **dict.fromkeys(("AsyncFunctionDef", "AsyncFor", "AsyncWith", "Await"), ("async", "use a plain function")),
     "TryStar": ("except*", "use except"),
+    "TemplateStr": ("t-strings", "use an f-string"),
     "TypeAlias": ("type", "write NAME = ..."),
     **dict.fromkeys(
         ("TypeVar", "TypeVarTuple", "ParamSpec"),
         ("type parameters", 'write T = TypeVar("T"), and Generic[T] for a class'),
     ),
 }
-# The same syntax as text, for Python 3.11, which cannot parse it.
-_NEWER_SYNTAX = {"TypeAlias": re.compile(r"\s*type\s+\w+\s*[=\[]"), "TypeVar": re.compile(r"\s*(def|class)\s+\w+\s*\[")}
 _BUILT_IN_NAMES = frozenset({*dir(builtins), "__file__"}) - {
     "BaseExceptionGroup", "BlockingIOError", "BrokenPipeError", "BufferError", "ChildProcessError",
     "ConnectionAbortedError", "ConnectionError", "ConnectionRefusedError", "ConnectionResetError", "EnvironmentError",
@@ -104,11 +103,8 @@ def parse(name: str, source: bytes) -> tuple[bytes, ast.Module]:
     try:
         tree = ast.parse(text, name)
     except SyntaxError as error:
-        for kind, pattern in _NEWER_SYNTAX.items():
-            if pattern.match(error.text or ""):
-                raise _syntax_error(name, error.lineno or 1, kind) from None
         raise script_error(name, error.lineno or 1, error.msg, "correct the line") from None
-    except (RecursionError, MemoryError):
+    except RecursionError, MemoryError:
         problem = "the expression is too complex, or there are too many elif branches"
         raise script_error(name, _find_too_deep_line(text), problem, "split it into several statements") from None
     return text.encode(), tree
@@ -154,7 +150,7 @@ def _is_too_deep(lines: list[str]) -> bool | None:
         ast.parse("\n".join(lines))
     except SyntaxError:
         return None
-    except (RecursionError, MemoryError):
+    except RecursionError, MemoryError:
         return True
     return False
 

@@ -63,6 +63,16 @@ def _remove_slash(edits: Edits, node: ast.arguments) -> None:
     edits.insert(slash, b"", replaces=1)
 
 
+def _parenthesize_exceptions(edits: Edits, node: ast.Tuple, text: bytes) -> None:
+    """Rewrite ``except A, B`` to ``except (A, B)``."""
+    start, end = edits.start(node), edits.end(node)
+    try:
+        ast.parse(b"try: pass\nexcept " + text[start:end] + b": pass", feature_version=(3, 13))
+    except SyntaxError:
+        edits.insert(start, b"(")
+        edits.insert_closing(end, b")")
+
+
 def _find_sorted_arguments(tree: ast.Module) -> Iterator[ast.expr]:
     """Yield the argument of each call of ``sorted`` that has no key."""
     for node in ast.walk(tree):
@@ -226,9 +236,10 @@ def adapt(
 ) -> bytes:
     """Return the source without comments, and with the syntax that MicroPython lacks rewritten.
 
-    This covers packages, f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, private name mangling, the fields of
-    dataclasses and named character escapes. If the source is an expression from an f-string, ``owner`` is the name of
-    its enclosing class. ``namespace`` resolves the file's imports, and ``typed`` comes from ``find_typed_operands``.
+    This covers packages, f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, ``except A, B``, private name mangling, the
+    fields of dataclasses and named character escapes. If the source is an expression from an f-string, ``owner`` is the
+    name of its enclosing class. ``namespace`` resolves the file's imports, and ``typed`` comes from
+    ``find_typed_operands``.
     """
     edits, namespace = Edits(text), namespace or Namespace(tree)
     if is_package(namespace.key):
@@ -249,18 +260,26 @@ def adapt(
             edits.insert(start, f"({new}{line_breaks})".encode(), replaces=end - start)
         elif isinstance(node, ast.List | ast.Tuple | ast.Set):
             _rewrite_starred(edits, node, is_sorted=node in sorted_arguments)
-        elif isinstance(node, ast.ImportFrom):
-            _rewrite_import(edits, node)
-            _rewrite_star_import(edits, node, namespace)
-        elif isinstance(node, ast.Import):
-            _rewrite_submodule_import(edits, node, namespace)
         elif isinstance(node, ast.Dict) and None in node.keys:
             _rewrite_unpacking(edits, node)
         elif isinstance(node, ast.arguments) and node.posonlyargs:
             _remove_slash(edits, node)
-        elif isinstance(node, ast.ClassDef):
-            _rewrite_class(edits, node)
+        else:
+            _rewrite_statement(edits, node, namespace, text)
     return edits.apply()
+
+
+def _rewrite_statement(edits: Edits, node: ast.AST, namespace: Namespace, text: bytes) -> None:
+    match node:
+        case ast.ImportFrom():
+            _rewrite_import(edits, node)
+            _rewrite_star_import(edits, node, namespace)
+        case ast.Import():
+            _rewrite_submodule_import(edits, node, namespace)
+        case ast.ClassDef():
+            _rewrite_class(edits, node)
+        case ast.ExceptHandler(type=ast.Tuple() as classes):
+            _parenthesize_exceptions(edits, classes, text)
 
 
 def parse_adapted(text: bytes) -> ast.Module:

@@ -8,7 +8,7 @@ import re
 import tokenize
 import unicodedata
 
-# Plain text is taken in one piece, which saves memory. A possessive group would match wrongly before Python 3.11.5.
+# Plain text is taken in one piece, which saves memory.
 STRING_OR_COMMENT = re.compile(
     rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:[^\\"']++|\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL
 )

@@ -21,7 +21,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import accumulate
 
-# An f-string is a single token. This holds for the syntax of Python 3.11, where a field cannot reuse the outer quotes.
+# An f-string is a single token. This holds for our own files, in which no field reuses the outer quotes.
 _TOKEN = re.compile(
     rb"""
     (?P<ignored> [ \t\f]+ | \\\n | \#[^\n]* )

@@ -49,7 +49,7 @@ def read_internal_port(folder: Path, node_id: str) -> InternalPort | None:
     try:
         stored = json.loads((folder / "nodes" / node_id / INTERNAL_PORT_FILE).read_bytes())
         return InternalPort(port=int(stored["port"]), peer_id=str(stored["peer_id"]))
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return None
 
 
@@ -65,7 +65,7 @@ def read_policy(folder: Path) -> AccessPolicy | None:
     """Return the access policy in a world directory, or None if it is missing, unreadable or damaged."""
     try:
         return AccessPolicy.from_dict(json.loads((folder / ACCESS_DIR / ACCESS_FILE).read_bytes()))
-    except (OSError, ValueError, AgentWorldError):
+    except OSError, ValueError, AgentWorldError:
         return None
 
 
@@ -80,6 +80,6 @@ def read_default_token(folder: Path) -> str:
     """Return the default token of a world, or an empty string if it has none."""
     try:
         token = (folder / DEFAULT_TOKEN_FILE).read_text().strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return token if is_default_token(folder, token) else ""

@@ -34,7 +34,7 @@ def _has_content(path: Path, data: bytes) -> bool:
     except IsADirectoryError:
         os.replace(path, path.with_name(f"{path.name}.unusable"))
         return False
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return False  # an unreadable file of another user is replaced too
 
 

@@ -133,7 +133,7 @@ def _read_own_record(folder: Path) -> Instance | None:
         recorded = _Place(**{field.name: record["place"][field.name] for field in dataclasses.fields(_Place)})
         if place.matches(recorded) and re.fullmatch("[0-9a-f]{32}", record["id"]):
             return Instance(id=record["id"], is_restored=record["is_restored"] is not False)
-    except (FileNotFoundError, PermissionError, IsADirectoryError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, PermissionError, IsADirectoryError, ValueError, KeyError, TypeError:
         return None
     return None
 

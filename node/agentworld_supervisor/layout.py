@@ -97,7 +97,7 @@ def _is_copy(folder: Path) -> bool:
     file, field = _NAME_RECORDS[folder.parent.name]
     try:
         return bool(json.loads((folder / file).read_bytes())[field] != folder.name)
-    except (OSError, ValueError, KeyError, TypeError):  # the record is missing, damaged or from an earlier release
+    except OSError, ValueError, KeyError, TypeError:  # the record is missing, damaged or from an earlier release
         return False
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 from agentworld_client.gateway import GatewayClient
@@ -18,12 +17,10 @@ from agentworld_supervisor.endpoints import find_endpoint
 from agentworld_supervisor.status import RESPONSIVE_PHASES, WorldState
 from agentworld_supervisor.world_dir import WorldDir
 
-_T = TypeVar("_T")
 
-
-async def run_on_ledger(
-    step: Callable[..., Awaitable[_T]], world: WorldState, *, world_dir: WorldDir, declared: DesiredState
-) -> _T | Blocked:
+async def run_on_ledger[T](
+    step: Callable[..., Awaitable[T]], world: WorldState, *, world_dir: WorldDir, declared: DesiredState
+) -> T | Blocked:
     """Call ``step`` with a client for a voting node and with ``signers``, or return why that is not possible now."""
     if suspension := find_suspension(declared.world):
         return suspension

@@ -133,7 +133,7 @@ class SupervisorLock:
         held = os.fstat(self._descriptor)
         try:
             on_disk = os.stat(self._folder / LOCK_FILE)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError:
             return True  # an I/O error does not mean that the file is gone
@@ -268,5 +268,5 @@ def _read_record(path: Path) -> SupervisorRecord | None:
     """Return the record in a file, or None if it is missing or invalid. Fields from other releases are ignored."""
     try:
         return SupervisorRecord(**known_fields(SupervisorRecord, json.loads(path.read_text())))
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return None

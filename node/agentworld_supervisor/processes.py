@@ -242,7 +242,7 @@ def _read_pid_file(path: Path) -> tuple[int, str] | None:
     try:
         pid_record = json.loads(path.read_text())
         return int(pid_record["pid"]), str(pid_record["started"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

@@ -118,7 +118,7 @@ def _load(path: Path) -> _Position | None:
                 directories = tuple(accumulate(map(_parse_directory, entries), _link))
                 return _Position(height=height, block_hash=block_hash, actions=actions, directories=directories)
         raise ValueError("the file does not contain a saved verification position")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, ValueError, AgentWorldError) as error:
         log.warning("ignoring %s, so the verification starts at the genesis: %s", path, error)

@@ -67,7 +67,7 @@ def _read(file: Path) -> x509.Certificate | None:
     try:
         certificate = x509.load_pem_x509_certificate(file.read_bytes())
         certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    except (FileNotFoundError, ValueError, x509.ExtensionNotFound):
+    except FileNotFoundError, ValueError, x509.ExtensionNotFound:
         return None
     return certificate
 

@@ -52,7 +52,7 @@ import shlex
 import shutil
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from agentworld_client import keys as key_files
 from agentworld_control.backend import SignedDocuments, key_reuse_error
@@ -93,8 +93,6 @@ DEPLOYMENTS_DIR = "deployments"
 _GATEWAY_FILE = "gateway.json"
 ORIGINAL_BUCKET_FILE = "original-bucket.json"
 EDITABLE_MANIFESTS, ORIGIN_DIR = "world.yaml", "origin"
-
-_T = TypeVar("_T")
 
 
 class WorldDir:
@@ -748,7 +746,7 @@ class WorldDir:
             signer = self._signer_cache[data] = Ed25519Signer.from_pem(data, **names)
         return signer
 
-    def read(self, path: Path, parse: Callable[[bytes], _T]) -> _T | None:
+    def read[T](self, path: Path, parse: Callable[[bytes], T]) -> T | None:
         """Return the parsed contents of a file that can be recreated, or None if it is missing or unusable.
 
         An unusable file is renamed to ``NAME.unusable``. Other OSErrors, such as an I/O error, are raised, because they
@@ -756,7 +754,7 @@ class WorldDir:
         """
         try:
             return parse(path.read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except (PermissionError, IsADirectoryError, *_PARSE_ERRORS) as error:
             aside = path.with_name(f"{path.name}.unusable")

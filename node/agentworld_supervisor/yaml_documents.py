@@ -68,7 +68,7 @@ def _parse_documents(data: bytes, *, field: str) -> list[Any]:
         raise InvalidField(f"is not valid YAML: {'; '.join(steps)}", field=field, remedy=_SYNTAX_REMEDY) from None
     except RecursionError:
         raise InvalidField("is nested too deeply", field=field) from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         message = "is not valid YAML: it contains an escape sequence above \\U0010FFFF"
         raise InvalidField(message, field=field, remedy="correct the escape sequence") from None
     except _RejectedNode as error:

@@ -39,7 +39,7 @@ def parse_ca_bundle(data: bytes, field: str = CA_BUNDLE_FIELD) -> str:
     for number, certificate in enumerate(certificates, 1):
         try:
             context.load_verify_locations(cadata=certificate)
-        except (ssl.SSLError, TypeError):  # TypeError stands for a character that is not ASCII
+        except ssl.SSLError, TypeError:  # TypeError stands for a character that is not ASCII
             raise InvalidField(f"certificate {number} is damaged", field=field, remedy=_REMEDY) from None
     return "".join(certificates)
 
@@ -66,11 +66,10 @@ def create_tls_context(ca_bundle: str) -> ssl.SSLContext:
 
 
 def apply_trust_policy(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make a client context accept the same certificates on every version of Python, and return it.
+    """Make a client context accept the same certificates as kubectl, and return it.
 
-    Python 3.13 changed the default flags, and the HTTP libraries follow it. We verify as kubectl does: a trusted CA may
-    be an intermediate one, and may lack key identifiers or a key usage, as on older EKS and MicroK8s clusters. The
-    checks of signatures, dates and host names are not affected.
+    A trusted CA may be an intermediate one. Unlike with Python's defaults, it may lack key identifiers or a key usage,
+    as on older EKS and MicroK8s clusters. The checks of signatures, dates and host names are not affected.
     """
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

@@ -60,7 +60,7 @@ def parse_authority(pem: bytes) -> KeyPair | None:
     try:
         certificate, key = x509.load_pem_x509_certificate(pem), load_pem_private_key(pem, password=None)
         is_intact = is_generated_authority(certificate) and certificate.public_key() == key.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:
         return None
     if not is_intact or not isinstance(key, ec.EllipticCurvePrivateKey):
         return None
@@ -76,7 +76,7 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     """Return whether a certificate has a valid signature of ``issuer``."""
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+    except InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError:
         return False
     return True
 

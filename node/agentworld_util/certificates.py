@@ -125,8 +125,8 @@ def _missing_issuer_error(certificate: x509.Certificate) -> InvalidField:
 def _find_path(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
     """Return the server's certificate and its issuers, in order. Clients ignore the other certificates of a chain.
 
-    The verifier of ``cryptography`` refuses the expired chains that we must describe, and ``ssl`` reports its path only
-    from Python 3.13 on.
+    The verifier of ``cryptography`` refuses the expired chains that we must describe, and ``ssl`` reports a path only
+    for a connection.
     """
     path, unused = [certificates[0]], list(certificates[1:])
     while _needs_issuer(path[-1]) and (issuers := [other for other in unused if _has_issued(other, path[-1])]):
@@ -156,7 +156,7 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
         certificate.verify_directly_issued_by(issuer)
     except InvalidSignature:
         return False
-    except (UnsupportedAlgorithm, TypeError, ValueError):  # the names differ, or only OpenSSL can check the signature
+    except UnsupportedAlgorithm, TypeError, ValueError:  # the names differ, or only OpenSSL can check the signature
         return issuer.subject == certificate.issuer
     return True
 
@@ -187,7 +187,7 @@ def _normalize_chain(data: bytes) -> str:
         raise InvalidField("contains no certificate in PEM format", field="tls.crt", remedy=_CHAIN_REMEDY)
     try:
         certificates = x509.load_pem_x509_certificates(pem)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise InvalidField("contains a damaged certificate", field="tls.crt", remedy=_CHAIN_REMEDY) from None
     if len(certificates) < pem.count(_BEGIN_CERTIFICATE):  # the library ignores a truncated one at the end
         raise InvalidField("contains an incomplete certificate", field="tls.crt", remedy=_CHAIN_REMEDY)

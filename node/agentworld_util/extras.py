@@ -23,8 +23,8 @@ def libp2p_notice() -> str:
     """Return a notice that libp2p is missing, with the command that installs it, or "" if it is installed."""
     if find_spec("libp2p"):
         return ""
-    # Installing the extra would pull in all dependencies of libp2p, which need a compiler (see pyproject.toml).
-    dependencies = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf>=6.32.1,<7" "trio>=0.30"'
+    # Most dependencies that libp2p declares are not needed, and some need a compiler (see pyproject.toml).
+    dependencies = '"anyio>=4.0" "multiaddr>=0.3,<0.4" "noiseprotocol>=0.3" "protobuf>=6.32.1,<7" "trio>=0.30"'
     return f"libp2p is not installed; install it: {_build_command(dependencies, '--no-deps libp2p==0.8.1')}"
 
 

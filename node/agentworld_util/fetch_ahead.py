@@ -5,19 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 MAX_BATCH_ITEMS = 16
 MAX_BATCH_BYTES = 4 * 1024 * 1024
 """This is well below a client's share of a gateway's memory, above which the gateway closes slow connections."""
 
-_K = TypeVar("_K")
-_V = TypeVar("_V")
 
 _is_sequential = ContextVar("is_sequential", default=False)
 
 
-def run_synchronously(coroutine: Coroutine[Any, Any, _V]) -> _V:
+def run_synchronously[V](coroutine: Coroutine[Any, Any, V]) -> V:
     """Run a coroutine that never suspends, and return its result. This also works inside a running event loop.
 
     ``fetch_ahead`` starts no tasks meanwhile.
@@ -26,16 +24,16 @@ def run_synchronously(coroutine: Coroutine[Any, Any, _V]) -> _V:
     try:
         coroutine.send(None)
     except StopIteration as stop:
-        result: _V = stop.value
+        result: V = stop.value
         return result
     finally:
         _is_sequential.reset(token)
     raise RuntimeError("the coroutine suspended, so it cannot be run synchronously")
 
 
-async def fetch_ahead(
-    fetch: Callable[[_K], Awaitable[_V]], keys: Iterable[_K], *, size_of: Callable[[_K], int] = lambda _key: 0
-) -> AsyncGenerator[_V, None]:
+async def fetch_ahead[K, V](
+    fetch: Callable[[K], Awaitable[V]], keys: Iterable[K], *, size_of: Callable[[K], int] = lambda _key: 0
+) -> AsyncGenerator[V]:
     """Yield the result of ``fetch`` for each key, in order. An error is raised when its key has its turn.
 
     No request is in progress between two items, so the caller may compute for a long time, or stop early.
@@ -51,8 +49,8 @@ async def fetch_ahead(
             yield result
 
 
-def _split(keys: Iterable[_K], size_of: Callable[[_K], int]) -> Iterator[list[_K]]:
-    batch: list[_K] = []
+def _split[K](keys: Iterable[K], size_of: Callable[[K], int]) -> Iterator[list[K]]:
+    batch: list[K] = []
     size = 0
     for key in keys:
         if batch and (len(batch) >= MAX_BATCH_ITEMS or size + size_of(key) > MAX_BATCH_BYTES):

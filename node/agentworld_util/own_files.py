@@ -28,7 +28,7 @@ def list_own(directory: Path, pattern: str) -> list[Path]:
     """Return the sorted entries of a directory whose whole name matches. A missing directory has none."""
     try:
         names = os.listdir(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return [directory / name for name in sorted(filter(re.compile(pattern).fullmatch, names))]
 
@@ -47,7 +47,7 @@ def delete_own(directory: Path, pattern: str, *, prefix: str = "") -> None:
             path.unlink(missing_ok=True)
     try:
         directory.rmdir()
-    except (FileNotFoundError, NotADirectoryError):  # the latter is a link to a directory, which the user has made
+    except FileNotFoundError, NotADirectoryError:  # the latter is a link to a directory, which the user has made
         return
     except OSError as error:
         if error.errno not in _CANNOT_REMOVE_DIRECTORY:

@@ -53,7 +53,7 @@ class Election:
             if not (self.lease.is_known and self.lease.is_held):
                 await self.lease.read()
             await self.lease.advance(wanted=True)
-        except (AlreadyExists, Conflict):
+        except AlreadyExists, Conflict:
             return 0.0  # Another replica was faster.
         except KubernetesError as error:
             return self._record_failure(error)

@@ -246,7 +246,7 @@ class Leadership:
             with fenced(lambda: self._check_elected(election_term)):
                 try:
                     await self._advance(claim, election_term)
-                except (AlreadyExists, Conflict):
+                except AlreadyExists, Conflict:
                     return 0.0  # Another operator was faster.
                 except KubernetesError as error:
                     await self._report_failure(claim, error)

@@ -18,15 +18,13 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
-from typing import Generic, TypeVar
 
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError
 
 log = logging.getLogger(__name__)
 
-K = TypeVar("K", bound=Hashable)
-Reconcile = Callable[[K], Awaitable[float | None]]
+type Reconcile[K] = Callable[[K], Awaitable[float | None]]
 """A function that processes one key, and returns the delay in seconds until its next run, or None for no next run."""
 
 GROUP_PENALTY_SECONDS = 300
@@ -59,7 +57,7 @@ def release_worker() -> None:
         release()
 
 
-class WorkQueue(Generic[K]):
+class WorkQueue[K: Hashable]:
     """A queue that holds each key until it is due, and then passes it to one worker at a time.
 
     A key whose processing raises is retried with a backoff from ``base_delay`` to ``max_delay`` seconds. ``group_of``

@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import functools
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.cache.changes import WorldKey
@@ -18,8 +17,7 @@ from agentworld_operator.fence import fenced
 from agentworld_operator.leadership import Leadership, Term
 from agentworld_operator.reconcile.context import Context
 
-T = TypeVar("T")
-Work = Callable[[Context], Awaitable[T]]
+type Work[T] = Callable[[Context], Awaitable[T]]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,7 +28,7 @@ class Runner:
     leadership: Leadership
     scope_of: Callable[[str], Scope | None]
 
-    async def run(self, work: Work[T], context: Context, *, reader: Reader, term: Term, fresh: bool = False) -> T:
+    async def run[T](self, work: Work[T], context: Context, *, reader: Reader, term: Term, fresh: bool = False) -> T:
         """Run a reconcile from the cache. If it wants to change anything but a status, run it again without the cache.
 
         With ``fresh``, the first run is skipped. Afterwards, a change of any object that the reconcile has read by name
@@ -56,7 +54,7 @@ class Runner:
             with fenced(await hold_lease()):
                 return await self._run_in_view(work, context, FreshView(self.caches, reader, self.scope_of), reader)
 
-    async def run_progress(self, work: Work[T], context: Context, *, world: WorldKey, term: Term) -> T:
+    async def run_progress[T](self, work: Work[T], context: Context, *, world: WorldKey, term: Term) -> T:
         """Run work that publishes block heights, without renewing the Lease. Raise NeedsFreshRead if it cannot.
 
         A renewal for each height would double the writes of a living World. If another operator has just taken over,
@@ -70,7 +68,7 @@ class Runner:
         with fenced(refuse_write):
             return await work(dataclasses.replace(context, kube=view))
 
-    async def _run_in_view(self, work: Work[T], context: Context, view: FreshView, reader: Reader) -> T:
+    async def _run_in_view[T](self, work: Work[T], context: Context, view: FreshView, reader: Reader) -> T:
         result = await work(dataclasses.replace(context, kube=view, find_named=self.caches.objects.named))
         self.caches.references.keep_only(reader, view.references)
         return result

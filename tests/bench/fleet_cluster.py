@@ -22,7 +22,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from http.client import HTTPResponse
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -57,8 +57,6 @@ AUDIT_POLICY = {
     "rules": [{"level": "Metadata", "users": [ACCOUNT]}],
 }
 
-_T = TypeVar("_T")
-
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
@@ -90,7 +88,7 @@ class Usage:
         )
 
 
-def in_parallel(work: Callable[[Any], _T], items: Iterable[Any]) -> list[_T]:
+def in_parallel[T](work: Callable[[Any], T], items: Iterable[Any]) -> list[T]:
     with ThreadPoolExecutor(4) as threads:
         return list(threads.map(work, items))
 

@@ -117,7 +117,7 @@ class Connection(asyncio.Protocol):
             self._opened.set_result(None)
         return True
 
-    def _take_frames(self) -> Parser[None, None, None]:
+    def _take_frames(self) -> Parser[None]:
         while True:
             frame = yield from Frame.parse(self._frames.read_exact, mask=False)
             if frame.fin and frame.opcode in (BINARY, TEXT):

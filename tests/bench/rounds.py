@@ -7,15 +7,13 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.bench.processes import LoadRun, cpu_seconds
 from tests.bench.report import CPU_TIME, LATENCY, RATE, Result
 
-Name = TypeVar("Name", bound=Hashable)
 
-
-def alternate(loads: Mapping[Name, Callable[[], LoadRun]], rounds: int) -> dict[Name, list[LoadRun]]:
+def alternate[Name: Hashable](loads: Mapping[Name, Callable[[], LoadRun]], rounds: int) -> dict[Name, list[LoadRun]]:
     """Run each load once in every round. The order alternates, so that a drift of the machine favors none."""
     runs: dict[Name, list[LoadRun]] = defaultdict(list)
     order = list(loads)

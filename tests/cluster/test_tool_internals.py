@@ -91,16 +91,10 @@ def test_the_base_image_follows_the_dockerfile() -> None:
         base_image.parse_base("ARG BASE=python:alpine\n")
 
 
-def test_a_base_image_without_micromamba_has_a_warning_and_its_own_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_base_image_needs_micromamba(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    fallback = base_image.choose_base()
-    assert "install micromamba" in capsys.readouterr().err
-
-    (tmp_path / "micromamba").touch(mode=0o755)
-    assert base_image.choose_base().name != fallback.name
-    assert capsys.readouterr().err == ""
+    with pytest.raises(ClusterError, match="install micromamba"):
+        base_image.assemble(base_image.Base(debian="bookworm", python="3.15"), tmp_path)
 
 
 def test_arguments_after_kubectl_or_helm_are_passed_through() -> None:

@@ -541,7 +541,7 @@ def _fetch(url: str, *, token: str = "") -> str:
             return str(answer.read().decode())
     except urllib.error.HTTPError as error:
         error.close()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         pass
     return ""
 

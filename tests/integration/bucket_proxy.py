@@ -94,7 +94,7 @@ async def _read_request(reader: asyncio.StreamReader) -> Request | None:
         head = await reader.readuntil(END_OF_HEAD)
         length = re.search(rb"(?im)^content-length: *(\d+)", head)
         return Request(head, await reader.readexactly(int(length[1]) if length else 0))
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
 
 

@@ -16,7 +16,7 @@ import random
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import build_certificate
@@ -53,7 +53,6 @@ BLOCKS = 7
 FLOOD_EVERY = 25
 FULL_STATE_EVERY = 10
 LIMITS = BatchLimits(max_actions=64, max_bytes=64 * 1024)
-_T = TypeVar("_T")
 
 
 @functools.cache
@@ -94,7 +93,7 @@ class History:
         self.seen.add(f"error {error.code}")
         self.lines.append(f"{self.seed} {self.chain.height} {what} refused: {error.code}: {error}")
 
-    def _shuffled(self, items: Iterable[_T]) -> list[_T]:
+    def _shuffled[T](self, items: Iterable[T]) -> list[T]:
         """Return the items in a random order, which must not affect the result."""
         shuffled = list(items)
         self.order.shuffle(shuffled)

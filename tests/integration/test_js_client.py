@@ -20,7 +20,7 @@ from tests.js_packages import ROOT, run, with_packages
 def client() -> Path:
     """The path of the client script, next to its installed npm packages."""
     if shutil.which("npm") is None:
-        pytest.skip("npm is not installed; Node.js 20 or newer has it")
+        pytest.skip("npm is not installed; Node.js 26 or newer has it")
     return with_packages(Path(__file__).parent / "js" / "client.js")
 
 

@@ -430,7 +430,7 @@ async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_ph
 
     def issue(expiry: int) -> str:
         claims = {"iss": issuer, "aud": WORLD, "sub": "hal", "exp": expiry, "groups": "g" * 5700}
-        return jwt.encode(claims, signing_key, algorithm="ES256")
+        return jwt.encode(claims, jwt.Key.load(signing_key, "ES256"))
 
     token, agent_id = issue(2**32), provider_agent_id(issuer, "hal")
     assert 7500 < len(token) <= 8000

@@ -263,7 +263,7 @@ async def test_overtaken_status_does_not_look_like_a_replay(game: Game) -> None:
 
 async def test_axe_finds_nothing_on_either_page(game: Game) -> None:
     if shutil.which("npm") is None:
-        pytest.skip("npm is not installed; Node.js 20 or newer has it")
+        pytest.skip("npm is not installed; Node.js 26 or newer has it")
     axe = (install_packages() / "node_modules/axe-core/axe.min.js").read_text()
     check = """axe.run({ resultTypes: ["violations"] })
       .then(({ violations }) => violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`)))"""

@@ -72,7 +72,7 @@ class Provider:
 @pytest.fixture
 async def provider(tmp_path: Path) -> AsyncIterator[Provider]:
     if shutil.which("npm") is None:
-        pytest.skip("npm is not installed; Node.js 20 or newer has it")
+        pytest.skip("npm is not installed; Node.js 26 or newer has it")
     provider = Provider(with_packages(Path(__file__).parent / "js" / "provider.js"), tmp_path)
     yield provider
     await provider.stop()

@@ -23,7 +23,7 @@ QUIET = ("--no-audit", "--no-fund")
 def project(tmp_path: Path) -> Path:
     """A project that has installed the packed package with lifecycle scripts disabled, as many users and tools do."""
     if shutil.which("npm") is None:
-        pytest.skip("npm is not installed; Node.js 20 or newer has it")
+        pytest.skip("npm is not installed; Node.js 26 or newer has it")
     folder = tmp_path / "project"
     folder.mkdir()
     run("npm", "pack", "--ignore-scripts", "--pack-destination", str(folder), cwd=PACKAGE)

@@ -166,7 +166,7 @@ class LocalWorld:
         for path in self.data.glob("nodes/*/pid"):
             try:
                 noted = json.loads(path.read_text())
-            except (FileNotFoundError, ValueError):
+            except FileNotFoundError, ValueError:
                 continue
             self._started[noted["pid"]] = noted["started"]
             if start_time(noted["pid"]) == noted["started"]:

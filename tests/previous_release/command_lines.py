@@ -125,8 +125,8 @@ def check_line(words: list[str]) -> None:
         value = values.get(parameter.name)
         is_given = parameter in given and isinstance(value, str | list | tuple | bool | int) and value != ()
         assert is_given or not parameter.required or parameter.envvar, f"the command now requires {parameter.opts[0]}"
-        if isinstance(value, str) and hasattr(parameter.type, "choices"):
-            parameter.type.convert(value, parameter, context)
+        if isinstance(value, str) and parameter.type_descriptor.is_choice:
+            parameter.process_value(context, value)
 
 
 def check_option(commands: list[str], option: str, _: None) -> None:

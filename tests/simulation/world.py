@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.codec import decode
 from agentworld_core.messages import ActionEnvelope, Directory
@@ -22,7 +22,6 @@ from tests.simulation.oracles import Oracles
 from tests.simulation.scenario import CALM, Scenario, draw
 from tests.unit.core.membership.worlds import first_directory
 
-T = TypeVar("T")
 MAX_RETRIES_PER_STEP = 4
 LAST_ACTION = 10**6
 JOINERS = ("j1", "j2")
@@ -80,7 +79,7 @@ class World:
         self.clients = Clients()
         self.chaos = Chaos(self)
 
-    def decode(self, cls: type[T], data: bytes) -> T:
+    def decode[T](self, cls: type[T], data: bytes) -> T:
         """Decode a message, caching the result because many nodes receive the same bytes."""
         key = (cls, data)
         decoded: T | None = self._decoded.get(key)

@@ -167,19 +167,6 @@ def test_the_listed_tests_of_default_settings_exist() -> None:
     assert not missing, "name another test with the same default in tests/defaults.md"
 
 
-def test_while_loops_do_not_use_wait_for() -> None:
-    """In Python 3.11, wait_for swallows a cancellation that arrives just as the awaited task completes."""
-    forgetful = [
-        place(path, node.lineno)
-        for path, nodes in parsed("node", "operator", containing=r"wait_for\(")
-        for loop in nodes
-        if isinstance(loop, ast.While)
-        for node in ast.walk(loop)
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "wait_for"
-    ]
-    assert not forgetful, "use asyncio.timeout\n" + "\n".join(forgetful)
-
-
 def test_errors_are_not_swallowed() -> None:
     silent = [
         place(path, node.lineno)

@@ -1,7 +1,4 @@
-"""Every TLS client trusts the same certificates, on every version of Python.
-
-A client with Python's defaults refuses the intermediate CA before 3.13, and the plain CA from 3.13 on.
-"""
+"""Every TLS client trusts the same certificates. A client with Python's defaults refuses the plain CA."""
 
 from __future__ import annotations
 

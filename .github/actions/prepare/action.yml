@@ -1,5 +1,5 @@
 name: Prepare the runner
-description: Add the tools and kernel settings that the tests need. The runner has Docker, Go and Node.js.
+description: Add the tools and kernel settings that the tests need. The runner has Docker and Go.
 
 runs:
   using: composite
@@ -7,7 +7,10 @@ runs:
     # The oldest supported version. The images and `make newest-python` cover the newest.
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.11"
+        python-version-file: .python-version
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     # The tests use micromamba to install kube-apiserver, etcd, Helm 4 and the newest Python.
     - uses: mamba-org/setup-micromamba@v3
       with:

@@ -15,7 +15,7 @@ def healthy(url: str) -> bool:
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=2) as response:
             return bool(response.status == 200)
-    except (urllib.error.URLError, OSError):
+    except urllib.error.URLError, OSError:
         return False
 
 
@@ -24,7 +24,7 @@ class Api:
 
     def __init__(self, folders: Folders, addresses: Addresses) -> None:
         context = ssl.create_default_context(cafile=str(folders.pki / "ca.crt"))
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on, which refuses our plain CA
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default, which refuses our plain CA
         context.load_cert_chain(folders.pki / "admin.crt", folders.pki / "admin.key")
         # The server is on loopback, so an empty ProxyHandler disables any proxy that is set in the environment.
         handlers = (urllib.request.HTTPSHandler(context=context), urllib.request.ProxyHandler({}))
@@ -39,7 +39,7 @@ class Api:
         try:
             with self._opener.open(self._server + path, timeout=5) as response:
                 body = response.read()
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return None
         return json.loads(body) if body[:1] in (b"{", b"[") else body.decode()
 

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from .commands import ClusterError, run
 from .kubernetes_tools import create_environment
-from .progress import say
-from .settings import REPOSITORY
 
 # Not /usr/local, where conda-forge's libraries would take precedence over Debian's for all programs.
 _PYTHON_PREFIX = Path("/opt/python")
@@ -28,15 +26,15 @@ _SLIM_OPTIONS = (
 
 @dataclass(frozen=True)
 class Base:
-    """The contents of a base image. If ``python`` is None, the image has Debian's own Python."""
+    """The versions in a base image."""
 
     debian: str
-    python: str | None
+    python: str
 
     @property
     def name(self) -> str:
         """The image name. It changes with the versions, so that an outdated image is never reused."""
-        return f"localhost/agent-world/base:{self.python or 'debian'}-{self.debian}"
+        return f"localhost/agent-world/base:{self.python}-{self.debian}"
 
 
 def parse_base(dockerfile: str) -> Base:
@@ -47,33 +45,21 @@ def parse_base(dockerfile: str) -> Base:
     return Base(debian=match[2], python=match[1])
 
 
-def choose_base() -> Base:
-    """Return the base that our Dockerfile names, or warn and use Debian's Python if micromamba is missing."""
-    base = parse_base((REPOSITORY / "Dockerfile").read_text())
-    if shutil.which("micromamba"):
-        return base
-    say(f"warning: the images get Debian's older Python; install micromamba to build them with Python {base.python}")
-    return Base(debian=base.debian, python=None)
-
-
 def assemble(base: Base, staging: Path) -> Path:
     """Write the image's file system to an archive in the empty directory ``staging``, and return the archive."""
-    packages = ["ca-certificates"]
-    hooks = []
-    if base.python is None:
-        packages += ["python3", "python3-venv"]
-    else:
-        prefix = staging / _PYTHON_PREFIX.name
-        create_environment(prefix, [f"python={base.python}"], f"--relocate-prefix={_PYTHON_PREFIX}", "--no-pyc")
-        hooks += [
-            f"copy-in {prefix} {_PYTHON_PREFIX.parent}",
-            f'ln -s {_PYTHON_PREFIX}/bin/python3 "$1/usr/local/bin/python3"',
-            # Trust the system's certificate authorities, as the official image does.
-            f'ln -sf /etc/ssl/certs/ca-certificates.crt "$1{_PYTHON_PREFIX}/ssl/cert.pem"',
-        ]
+    if not shutil.which("micromamba"):
+        raise ClusterError(f"the images need Python {base.python} from conda-forge; install micromamba")
+    prefix = staging / _PYTHON_PREFIX.name
+    create_environment(prefix, [f"python={base.python}"], f"--relocate-prefix={_PYTHON_PREFIX}", "--no-pyc")
+    hooks = [
+        f"copy-in {prefix} {_PYTHON_PREFIX.parent}",
+        f'ln -s {_PYTHON_PREFIX}/bin/python3 "$1/usr/local/bin/python3"',
+        # Trust the system's certificate authorities, as the official image does.
+        f'ln -sf /etc/ssl/certs/ca-certificates.crt "$1{_PYTHON_PREFIX}/ssl/cert.pem"',
+    ]
     # The official image has no bytecode. If this one had any, tests could not tell whether our Dockerfile compiles it.
     hooks.append('find "$1/usr/lib" "$1/opt" -name "*.pyc" -delete')
     archive = staging / "base.tar"
-    options = ["--variant=minbase", f"--include={','.join(packages)}", *(f"--customize-hook={hook}" for hook in hooks)]
+    options = ["--variant=minbase", "--include=ca-certificates", *(f"--customize-hook={hook}" for hook in hooks)]
     run(["mmdebstrap", *_SLIM_OPTIONS, *options, base.debian, archive])
     return archive

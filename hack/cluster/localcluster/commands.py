@@ -52,7 +52,7 @@ def succeeds(command: Sequence[str], *, seconds: float) -> bool:
     """Return whether a command exists and exits with 0 within the timeout. Its output is discarded."""
     try:
         return subprocess.run(command, capture_output=True, timeout=seconds, check=False).returncode == 0
-    except (FileNotFoundError, PermissionError, subprocess.TimeoutExpired):
+    except FileNotFoundError, PermissionError, subprocess.TimeoutExpired:
         return False
 
 

@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from .base_image import assemble, choose_base
+from .base_image import assemble, parse_base
 from .binaries import Binaries
 from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run, succeeds
 from .debian import find
@@ -80,7 +80,7 @@ def ensure_system_images(binaries: Binaries) -> None:
 
 def ensure_base() -> str:
     """Create the base image of our Dockerfile unless it exists, and return its name."""
-    base = choose_base()
+    base = parse_base((REPOSITORY / "Dockerfile").read_text())
     if not succeeds(_buildah("inspect", "--type", "image", base.name), seconds=DEFAULT_TIMEOUT_SECONDS):
         with step(f"image {base.name}"), tempfile.TemporaryDirectory() as staging:
             from_scratch(base.name, assemble(base, Path(staging)), ["--cmd", "python3"])

@@ -254,7 +254,7 @@ def _probe(name: str, path: str | Path | None) -> Program | None:
         result = subprocess.run(
             [path, *arguments], capture_output=True, text=True, timeout=VERSION_TIMEOUT_SECONDS, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         # A version manager's shim is on the PATH even when the program behind it is not installed.
         return None
     version = re.search(r"(\d+)\.(\d+)(\.\d+)?", result.stdout)

@@ -43,7 +43,7 @@ def stat_of(pid: int) -> Stat | None:
     """Return the /proc status of a process, or None if it does not exist or is a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return None if fields[0] in "ZX" else Stat(fields[0], int(fields[1]), int(fields[3]), int(fields[19]))
 
@@ -102,7 +102,7 @@ class Processes:
         self.record(name, pid)
         return pid
 
-    def _wait_for_child(self, name: str, wrapper: "subprocess.Popen[bytes]") -> int:
+    def _wait_for_child(self, name: str, wrapper: subprocess.Popen[bytes]) -> int:
         """Wait until a wrapper process has forked and return its child's PID.
 
         Raise ClusterError if the wrapper exits.

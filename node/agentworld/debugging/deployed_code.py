@@ -70,7 +70,7 @@ def inherit_parameters(
         if name not in keep and overridden.get(name) == hash_value(value):
             try:
                 code = set_parameters(code, {name: recorded[name]})
-            except (KeyError, InvalidField):
+            except KeyError, InvalidField:
                 notes.append(f"the world overrides {name} with a value that {code.path.name} cannot take")
             else:
                 inherited.append(name)

@@ -39,13 +39,6 @@ class Counter(collections.Counter[Any]):
         return floats.compensated_sum(self.values())
 
 
-class OrderedDict(collections.OrderedDict[Any, Any]):
-    """An ordered dict with the text form of a module, which CPython has only from 3.12 on."""
-
-    def __repr__(self) -> str:
-        return f"{type(self).__name__}({repr(dict(self)) if self else ''})"
-
-
 def _keep_counter(operation: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap an operator of ``collections.Counter``, which returns that class even for a subclass."""
 
@@ -66,7 +59,7 @@ def _count_values(data: Iterable[Any]) -> Mapping[Any, int]:
 
 _ONLY_FOR_THE_BUILD = ("early_format", "early_repr", "early_str", "rest")
 _REPLACEMENTS: dict[str, Mapping[str, Any]] = {
-    "collections": {"Counter": Counter, "OrderedDict": OrderedDict},
+    "collections": {"Counter": Counter},
     "math": {**floats.MATH_FUNCTIONS, "fsum": floats.fsum},
 }
 _C_MODULES: dict[str, Mapping[str, Any]] = {
@@ -109,11 +102,11 @@ def create_builtins(import_local: Callable[[str], ModuleType | None]) -> dict[st
         "set": sets.Set,
         "sum": floats.compensated_sum,
         "<by rank>": sets.call_by_rank,
-        "<is_integer>": floats.with_is_integer,
         "<member>": missing.get_member,
         "<power>": floats.power,
         "<set>": sets.Set,
         "<set literal>": sets.create_literal,
+        "<sliced>": missing.check_sliced,
         "<text method>": text.create_lookup(_load_text_methods),
         "<view>": views.wrap_view,
         "<view method>": views.wrap_view_method,

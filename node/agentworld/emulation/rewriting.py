@@ -21,8 +21,7 @@ _TEXT_METHODS = frozenset({*C_METHODS, *LIBRARY_METHODS})
 @functools.lru_cache(maxsize=64)
 def compile_script(source: bytes, file: str) -> CodeType:
     """Compile the source of a script, of a file that it imports, or of a module of the rules' library."""
-    with alone:
-        return compile_tree(ast.parse(source, file), file)
+    return compile_tree(ast.parse(source, file), file)
 
 
 def compile_tree(tree: ast.Module, file: str) -> CodeType:
@@ -87,6 +86,8 @@ def _rewrite(node: ast.AST) -> ast.AST | None:
             new = _call("<view>", node)
         case ast.Attribute(ctx=ast.Load()):
             new = _rewrite_attribute(node)
+        case ast.Subscript(slice=ast.Slice()):
+            new = ast.Subscript(_call("<sliced>", node.value), node.slice, node.ctx)
     return new
 
 
@@ -97,8 +98,6 @@ def _rewrite_attribute(node: ast.Attribute) -> ast.expr | None:
         return _call("<text method>", node.value, ast.Constant(node.attr))
     if node.attr in MISSING_MEMBERS:
         return _call("<member>", node.value, ast.Constant(node.attr))
-    if node.attr == "is_integer":
-        return ast.Attribute(_call("<is_integer>", node.value), node.attr, ast.Load())
     return None
 
 

@@ -9,16 +9,12 @@ from __future__ import annotations
 
 import copy
 import itertools
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Self
 
 import agentworld
 from agentworld.emulation.errors import NotReproducible
 from agentworld.emulation.set_order import History, Step, Table
-
-_SORTS_DIFFERENTLY = sys.version_info >= (3, 13)
-"""A module compares the same pairs as the sort of CPython 3.11 and 3.12."""
 
 
 def _operator(method: str) -> Callable[[Any, Any], Any]:
@@ -254,7 +250,7 @@ def call_by_rank(function: Any, items: Any, /, **options: Any) -> Any:
         result = _rank_set(function, items, options)
     else:
         result = function(items, **options)
-    if _SORTS_DIFFERENTLY and function is sorted and result and isinstance(result[0], _Ordered):
+    if function is sorted and result and isinstance(result[0], _Ordered):
         # The operator < tests for a subset, so the result depends on the sorting algorithm unless the sets are nested.
         ascending = result[::-1] if options.get("reverse") else result
         if options.get("key") is None and not all(low <= high for low, high in itertools.pairwise(ascending)):

@@ -67,6 +67,9 @@ class _View:
 
 
 class _DictView(_View):
+    def isdisjoint(self, other: Any) -> bool:
+        return not self & other
+
     def _reject(self, _other: Any) -> NoReturn:
         raise TypeError("in rules, the keys or items of a dict cannot follow a set operator; wrap them in set(...)")
 

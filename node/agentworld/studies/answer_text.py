@@ -87,7 +87,7 @@ def _scan(answer: str) -> tuple[list[Any], list[str]]:
             try:
                 value, position = decoder.raw_decode(answer, token.start())
                 calls += value.calls
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 broken += 1
                 if broken > _MAX_BROKEN_OBJECTS:
                     return [_Broken()], thoughts
@@ -110,14 +110,14 @@ def _parse_conclusion(answer: str) -> Any:
     for text in (answer, conclusion):
         try:
             return json.loads(text.strip().removeprefix("\ufeff"))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
     fence = _FENCE.search(conclusion)
     if fence is None:
         raise ValueError("the answer is not JSON" if conclusion.strip() else "the answer is empty")
     try:
         value, end = json.JSONDecoder().raw_decode(conclusion, fence.end())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ValueError("the answer is not JSON") from None
     if _FENCE.search(conclusion, end):
         raise ValueError("the answer has several code fences with JSON")

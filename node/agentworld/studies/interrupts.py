@@ -18,11 +18,10 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld.cancellation import on_cancel
 
-_T = TypeVar("_T")
 _CLEANUP_SECONDS = 5
 _SIGNAL_CHECK_SECONDS = 0.2  # an endless wait would miss a signal that the system delivers to another thread
 
@@ -84,16 +83,16 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_loops.reset_after_fork)
 
 
-def run_blocking(work: Coroutine[Any, Any, _T], stop: asyncio.Event | None = None) -> _T:
+def run_blocking[T](work: Coroutine[Any, Any, T], stop: asyncio.Event | None = None) -> T:
     """Run a coroutine and return its result. The first signal sets ``stop``, or without one cancels the coroutine."""
     loop, ended = _loops.get(), threading.Event()
-    tasks: list[asyncio.Task[_T]] = []
+    tasks: list[asyncio.Task[T]] = []
 
     def start() -> None:
         tasks.append(loop.create_task(work))
         tasks[0].add_done_callback(end)
 
-    def end(task: asyncio.Task[_T]) -> None:
+    def end(task: asyncio.Task[T]) -> None:
         if not task.cancelled():
             task.exception()  # after a signal, the caller never takes the error, and asyncio would print it
         ended.set()

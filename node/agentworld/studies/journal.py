@@ -108,7 +108,7 @@ class Record:
                 break
             try:
                 self._take(line)
-            except (ValueError, TypeError, LookupError):
+            except ValueError, TypeError, LookupError:
                 remedy = "restore it, or copy the earlier lines to a new directory and resume there"
                 raise InvalidField("is damaged", field=f"{path}, line {number}", remedy=remedy) from None
 

@@ -175,7 +175,7 @@ def _convert_native_call(function: Any) -> dict[str, Any]:
     arguments = field_at(function, "arguments") or {}
     try:
         arguments = json.loads(arguments) if isinstance(arguments, str) else arguments
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ValueError("the arguments of a tool call are not JSON") from None
     return {"tool": field_at(function, "name"), "arguments": arguments}
 

@@ -161,7 +161,6 @@ def _find_caller(frame: FrameType | None) -> _Caller:
         if module != __name__:
             if not is_installed(module, frame.f_globals.get("__file__")):
                 return _Caller(package, functions)
-            module = module.removesuffix("._local")  # Python 3.13 has Path in pathlib._local
             functions.append(f"{module}.{frame.f_code.co_qualname}")
             if package not in sys.stdlib_module_names:
                 found = package

@@ -13,7 +13,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from agentworld.modules import read_rule_file
-from agentworld.values import alone
 
 Input = tuple[str, str]
 """The kind of an input, and its name or path."""
@@ -60,7 +59,7 @@ def hash_file(path: str) -> str | None:
         is_recent = time.time() - status.st_ctime < _CLOCK_RESOLUTION_S
         read = _hash_content.__wrapped__ if is_recent else _hash_content
         return read(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError:
         return UNKNOWN
@@ -80,9 +79,8 @@ def hash_source(path: str) -> str | None:
     source = Path(path).read_bytes()
     lines = source.splitlines(keepends=True)
     try:
-        with alone:
-            statements = ast.parse(source).body if b"__main__" in source else []
-    except (SyntaxError, ValueError):  # a file that is being edited
+        statements = ast.parse(source).body if b"__main__" in source else []
+    except SyntaxError, ValueError:  # a file that is being edited
         statements = []
     for statement in reversed(statements):
         if isinstance(statement, ast.If) and ast.unparse(statement.test) in _MAIN_TESTS:

@@ -27,7 +27,7 @@ from contextlib import suppress
 from multiprocessing.connection import Connection
 from multiprocessing.pool import ExceptionWithTraceback  # type: ignore[attr-defined]
 from multiprocessing.reduction import ForkingPickler
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_util.machine import usable_cores
 
@@ -54,7 +54,6 @@ while not selector.select(0.2):
 A thread in the worker could not run while native code holds the interpreter's lock, and only Linux has a signal for
 the death of a parent.
 """
-_T = TypeVar("_T")
 
 
 class WorkerLost(BrokenProcessPool):
@@ -97,7 +96,7 @@ class _Worker:
             self.connection.send_bytes(task)
             while not (message := self.connection.recv_bytes()):
                 self.has_confirmed = True
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return None
         return message
 
@@ -124,7 +123,7 @@ class WorkerPool(Executor):
         """The worker of each thread, by the thread's id."""
         self._is_closed = self._has_started_a_task = self._has_failed_to_start = False
 
-    def submit(self, function: Callable[..., _T], /, *arguments: Any, **keywords: Any) -> Future[_T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         return self._threads.submit(self._run, functools.partial(function, *arguments, **keywords))
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:

@@ -108,7 +108,7 @@ def find_spec(name: str) -> ModuleSpec | None:
     package, *parts = name.split(".")
     try:
         spec = importlib.util.find_spec(package)
-    except (ImportError, ValueError):  # a module that a program has created in memory
+    except ImportError, ValueError:  # a module that a program has created in memory
         return None
     for part in parts:
         spec = spec and PathFinder.find_spec(part, list(spec.submodule_search_locations or ()))

@@ -196,7 +196,7 @@ class _Walk:
             if isinstance(value, (FunctionType, *_DESCRIPTORS))
             or not (name[0] == name[-1] == "_" or name == "_abc_impl")
         }
-        # In Python 3.14, the functions for annotations refer to those caches.
+        # The functions for annotations refer to those caches.
         self._add_named({name: value for name, value in attributes.items() if not name.startswith("__annotate")})
 
     def _find_library_name(self, value: Any) -> tuple[object, ...] | None:

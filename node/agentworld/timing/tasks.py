@@ -13,7 +13,6 @@ import enum
 import gc
 import inspect
 from collections.abc import Collection, Container, Iterable, Iterator
-from contextvars import Context
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -160,14 +159,3 @@ def describe_place(task: Task, packages: Collection[str]) -> str:
         return task.get_name()
     frame = (own_frames or frames)[-1]
     return f"{frame.f_code.co_name} ({frame.f_code.co_filename}, line {frame.f_lineno})"
-
-
-def context_of(task: Task) -> Context:
-    """Return the context variables of a task."""
-    get_context = getattr(task, "get_context", None)
-    if get_context is not None:
-        context: Context = get_context()
-        return context
-    # Python 3.11 lacks that method. Its tasks show their own context first, unless they are written in Python.
-    own = getattr(task, "_context", None)
-    return next((each for each in (own, *gc.get_referents(task)) if isinstance(each, Context)), Context())

@@ -29,7 +29,6 @@ from agentworld.timing.tasks import (
     Future,
     State,
     Task,
-    context_of,
     describe_place,
     find_calling_package,
     survey,
@@ -355,7 +354,7 @@ def _find_current_task() -> Task | None:
 
 
 def _memberships_of(task: Task) -> tuple[_Membership, ...]:
-    return tuple([each for each in context_of(task).get(_MEMBERSHIPS, ()) if each.is_open])
+    return tuple([each for each in task.get_context().get(_MEMBERSHIPS, ()) if each.is_open])
 
 
 def _add_membership(membership: _Membership) -> None:

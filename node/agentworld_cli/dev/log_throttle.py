@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Generic, TypeVar
 
 from agentworld_core.dataclass import dataclass
 
@@ -11,11 +10,9 @@ INTERVAL_SECONDS = 10.0
 MAX_KINDS = 1000
 _NUMBERS = re.compile(r"\d+")
 
-_Line = TypeVar("_Line")
-
 
 @dataclass
-class _Kind(Generic[_Line]):
+class _Kind[Line]:
     """The counters for one group of similar lines.
 
     ``since`` is the start of the current interval, and ``last`` is the most recent line that was suppressed in it.
@@ -24,16 +21,16 @@ class _Kind(Generic[_Line]):
     since: float
     total: int = 0
     shown: int = 0
-    last: _Line | None = None
+    last: Line | None = None
 
 
-class LineThrottle(Generic[_Line]):
+class LineThrottle[Line]:
     """Limits how many similar lines are shown per interval, and reports the last suppressed line with a count."""
 
     def __init__(self) -> None:
-        self._kinds: dict[str, _Kind[_Line]] = {}
+        self._kinds: dict[str, _Kind[Line]] = {}
 
-    def is_shown(self, key: str, line: _Line, *, now: float, limit: int) -> bool:
+    def is_shown(self, key: str, line: Line, *, now: float, limit: int) -> bool:
         """Count a line, and return whether fewer than ``limit`` similar lines have been shown in this interval.
 
         Lines are similar if their ``key`` is the same apart from digits.
@@ -48,7 +45,7 @@ class LineThrottle(Generic[_Line]):
         kind.last = line
         return False
 
-    def due(self, now: float) -> list[tuple[_Line, int]]:
+    def due(self, now: float) -> list[tuple[Line, int]]:
         """Start a new interval for each group whose interval has ended, and return the summaries to print.
 
         A summary is the group's last suppressed line and its total count so far.
@@ -64,7 +61,7 @@ class LineThrottle(Generic[_Line]):
                     kind.last = None
         return summaries
 
-    def end(self) -> list[tuple[_Line, int]]:
+    def end(self) -> list[tuple[Line, int]]:
         """Return all pending summaries without waiting for their intervals to end, and reset all counters."""
         summaries = [(kind.last, kind.total) for kind in self._kinds.values() if kind.last is not None]
         self._kinds.clear()

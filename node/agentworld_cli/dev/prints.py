@@ -75,7 +75,7 @@ class PrintWorker:
                 requests.write(pickle.dumps((self._gateway, is_owner, height, scripts, CPU_SECONDS_PER_BLOCK)))
                 await requests.drain()
                 return dict(json.loads(await replies.readline()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             await self.stop()
             return None
 

@@ -64,7 +64,7 @@ def parse_script(source: str | bytes) -> ast.Module:
     """
     try:
         return ast.parse(source if isinstance(source, str) else source.decode("utf-8-sig"))
-    except (RecursionError, MemoryError):
+    except RecursionError, MemoryError:
         return ast.Module([], [])
 
 

@@ -51,7 +51,7 @@ def _stored_draft(path: Path) -> Draft | None:
     """Return the draft in a file, or None if the file is missing or does not contain one."""
     try:
         return read_draft(path.read_bytes(), file=str(path))
-    except (FileNotFoundError, InvalidField):
+    except FileNotFoundError, InvalidField:
         return None
 
 

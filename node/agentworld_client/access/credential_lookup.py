@@ -307,7 +307,7 @@ def _unverified_claim(token: str, name: str) -> object:
     try:
         _, payload, _ = token.split(".")
         claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return claims.get(name) if isinstance(claims, dict) else None
 

@@ -138,7 +138,7 @@ def _read_identity(certificate_der: bytes) -> tuple[str, str]:
     try:
         certificate = x509.load_der_x509_certificate(certificate_der)
         key, names = certificate.public_key(), certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         return "", ""
     if not isinstance(key, Ed25519PublicKey) or not names:
         return "", ""

@@ -67,7 +67,7 @@ def find_own_world(url: str) -> OwnWorld | None:
     try:
         files = json.loads(_read(f"{pipe}.json"))
         token, ca = _read(files["token"]).strip(), _read(files["ca"]) if has_tls else ""
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return None  # the node has just stopped
     is_token = token.isascii() and token.isprintable()
     # localhost may resolve to ::1, where another user can listen on the same port. With TLS, that user has no valid

@@ -172,7 +172,7 @@ def is_running(folder: Path) -> bool:
     """Return whether a supervisor currently holds the lock of a world directory."""
     try:
         descriptor = os.open(folder / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return False  # none of our supervisors can run in a directory that we cannot read
     try:
         lock_file(descriptor, wait=False, shared=True)
@@ -203,6 +203,6 @@ def read_json_object(path: Path) -> dict[str, str]:
     """Return the JSON object in a file, or an empty dict if the file is unreadable or not an object."""
     try:
         document = json.loads(path.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return document if isinstance(document, dict) else {}

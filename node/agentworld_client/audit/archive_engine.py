@@ -57,6 +57,6 @@ def _read_note(path: Path) -> dict[str, object]:
             return {}
         with path.open("rb") as file:
             note = json.loads(file.read(_MAX_NOTE_BYTES))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return {}
     return note if isinstance(note, dict) else {}

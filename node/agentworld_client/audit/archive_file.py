@@ -12,7 +12,7 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO, ClassVar, TypeVar
+from typing import BinaryIO, ClassVar
 
 from agentworld_client.errors import VerificationFailed
 from agentworld_core.codec import decode
@@ -29,7 +29,6 @@ from agentworld_core.ledger.audit_files import (
 from agentworld_util.files import atomic_writer
 from agentworld_util.os_errors import reason_of, remedy_of
 
-_T = TypeVar("_T")
 _READ_CHUNK_BYTES = 1024 * 1024
 
 
@@ -148,7 +147,7 @@ class ArchiveEntries:
         self.offset += BLOCK_BYTES + size + padding(size)
         return data
 
-    def message(self, kind: type[_T], name: str, *, limit: int, height: int = 0) -> _T:
+    def message[T](self, kind: type[T], name: str, *, limit: int, height: int = 0) -> T:
         """Read the next entry, which must be called ``name``, and decode it as a message of type ``kind``."""
         data = self.take(name, limit=limit, height=height)
         try:

@@ -13,7 +13,6 @@ import secrets
 import sqlite3
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from agentworld_client.query.short_ids import MAX_CANDIDATES, key_range
 from agentworld_core.hashing import content_id
@@ -24,7 +23,6 @@ from agentworld_core.messages import BlockBundle
 from agentworld_core.world.tree import Tree
 
 _log = logging.getLogger(__name__)
-_T = TypeVar("_T")
 
 MIN_BLOCKS = 512
 """A shorter archive is read quickly without an index, so it gets none."""
@@ -130,10 +128,10 @@ class ArchiveIndex:
             self.blob(chunk.content_hash) for chunk in load_manifest(reference, lambda _: data).chunks
         )
 
-    def _query(self, kind: type[_T], statement: str, key: object) -> _T | None:
+    def _query[T](self, kind: type[T], statement: str, key: object) -> T | None:
         return next(iter(self._query_all(kind, statement, (key,), limit=1)), None)
 
-    def _query_all(self, kind: type[_T], statement: str, keys: tuple[object, ...], *, limit: int) -> list[_T]:
+    def _query_all[T](self, kind: type[T], statement: str, keys: tuple[object, ...], *, limit: int) -> list[T]:
         try:
             values = [row[0] for row in self._database.execute(f"{statement} LIMIT {limit}", keys).fetchall()]
         except (sqlite3.Error, UnicodeDecodeError, OverflowError) as error:

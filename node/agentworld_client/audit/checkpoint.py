@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 _CONSECUTIVE_TRIES = 4
 
 
-async def snapshot_heights(source: object, height: int, *, interval: int, above: int = 0) -> AsyncGenerator[int, None]:
+async def snapshot_heights(source: object, height: int, *, interval: int, above: int = 0) -> AsyncGenerator[int]:
     """Yield the heights at which to try a source's snapshots, descending from ``height`` and greater than ``above``.
 
     A source without the method ``snapshot_before`` may have a snapshot every ``interval`` blocks. After a few tries

@@ -125,7 +125,7 @@ class RangeWorkers:
                     self.verified_blocks += len(heights) if verified else 0
                 result.set_result(verified)
             process.kill()  # frees its memory
-        except (EOFError, OSError, pickle.UnpicklingError):
+        except EOFError, OSError, pickle.UnpicklingError:
             if not self._is_closed:
                 _log.warning(
                     "continuing without a job that has ended early. If it was killed for lack of memory, use fewer"

@@ -49,7 +49,7 @@ class BlobReader:
         """Return whether the compressed form of a blob with this size is intact."""
         try:
             return await self._download(content_hash, size, is_compressed=True) is not None
-        except (HashMismatch, TooLarge):
+        except HashMismatch, TooLarge:
             return False
 
     def _blob_name(self, content_hash: str, *, is_compressed: bool) -> str:

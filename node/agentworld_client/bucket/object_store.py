@@ -18,7 +18,7 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from agentworld_client.bucket.progress import note_progress
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
@@ -30,7 +30,6 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Credential, S3CredentialProvider, S3Store
 
-T = TypeVar("T")
 
 _UNREACHABLE = "is unreachable"
 _FULL = r"status code: 507|<Code>\w*(Quota|Full)|quota is reached"  # Garage has only the code AccessDenied for it
@@ -160,7 +159,7 @@ class ObjectStore:
                     break
         return b"".join(parts)
 
-    async def get_intact(self, name: str, parse: Callable[[bytes], T], *, limit: int) -> T | None:
+    async def get_intact[T](self, name: str, parse: Callable[[bytes], T], *, limit: int) -> T | None:
         """Return the parsed content of an object or of its first intact replacement, or None if it does not exist.
 
         ``parse`` runs in a thread, and raises an AgentWorldError for damaged content. The object's own error is raised
@@ -288,7 +287,7 @@ class ObjectStore:
         return sorted((await _receive(self._store.list_with_delimiter_async(parent)))["common_prefixes"])
 
 
-async def _receive(answer: Awaitable[T]) -> T:
+async def _receive[T](answer: Awaitable[T]) -> T:
     """Await a small answer of the store, or the next part of a large one, and report it as progress."""
     try:
         async with asyncio.timeout(SILENCE_SECONDS):

@@ -70,7 +70,7 @@ class WorkloadIdentity:
     def _read_token(self) -> str:
         try:
             return self._token_file.read_text(encoding="utf-8-sig").strip()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             message = f"the token file {self._token_file} cannot be read; mount it, or correct {FILE_VARIABLE}"
             raise WorkloadIdentityError(message) from None
 
@@ -91,7 +91,7 @@ class WorkloadIdentity:
             raise WorkloadIdentityError(f"the token service has an untrusted TLS certificate; {remedy}") from None
         except aiohttp.ClientSSLError:
             raise WorkloadIdentityError(f"the TLS connection to the token service failed; {_ENDPOINT_REMEDY}") from None
-        except (aiohttp.ClientError, TimeoutError, ValueError):
+        except aiohttp.ClientError, TimeoutError, ValueError:
             raise WorkloadIdentityError(f"the token service is unreachable; {_ENDPOINT_REMEDY}") from None
 
 
@@ -109,7 +109,7 @@ def _parse_response(status: int, body: str) -> TemporaryKey:
             token=values["SessionToken"],
             expires_at=datetime.datetime.fromisoformat(values["Expiration"]).astimezone(datetime.UTC),
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise WorkloadIdentityError(f"the token service returned an invalid response; {_ENDPOINT_REMEDY}") from None
 
 

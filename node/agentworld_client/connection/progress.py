@@ -45,7 +45,7 @@ def read_delivery(transport: asyncio.WriteTransport) -> Delivery | None:
     try:
         tcp_info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         unacknowledged, acknowledged, received, unsent = _TCP_INFO.unpack(tcp_info)
-    except (OSError, ValueError, AttributeError, struct.error):
+    except OSError, ValueError, AttributeError, struct.error:
         return None
     is_pending = bool(unacknowledged or unsent or transport.get_write_buffer_size())
     return Delivery(is_pending, acknowledged, received, unsent)

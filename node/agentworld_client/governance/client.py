@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_client.agent import ConnectedAgent, commit, refusal_error
 from agentworld_client.errors import ActionNotTaken
@@ -50,8 +50,6 @@ from agentworld_core.world.state import Record
 # The maximum number of attempts to upload the missing pieces of a module's code.
 PUBLISH_ROUNDS = 5
 SHADOW_FAILED = "shadow_failed"
-
-_R = TypeVar("_R", bound=Record)
 
 
 class Governor:
@@ -241,7 +239,7 @@ async def check_secrets(client: GatewayClient, changes: dict[str, Value], *, cod
         registered = await read_record(client, RegistryRecord, module_id, version) if version else None
         try:
             manifest = parse_manifest(registered.manifest if registered else proposed[module_id, version])
-        except (KeyError, InvalidField):
+        except KeyError, InvalidField:
             return None
         if content_id(code) == manifest.wasm_hash:
             return describe_module(manifest, code)
@@ -354,7 +352,7 @@ async def read_value(client: GatewayClient, key: bytes) -> Value:
     return value
 
 
-async def read_record(client: GatewayClient, kind: type[_R], *names: str | int) -> _R | None:
+async def read_record[R: Record](client: GatewayClient, kind: type[R], *names: str | int) -> R | None:
     """Read a record of type ``kind`` from the node's latest state, or return None if it does not exist.
 
     ``names`` are the parts of the record's key, such as a module id and a version.

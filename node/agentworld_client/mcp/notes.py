@@ -122,7 +122,7 @@ def _matches(value: Any, stored: Any) -> bool:
     if isinstance(value, dict) and isinstance(stored, dict):
         return value.keys() == stored.keys() and all(_matches(value[name], stored[name]) for name in value)
     if isinstance(value, list) and isinstance(stored, list):
-        return len(value) == len(stored) and all(map(_matches, value, stored))
+        return len(value) == len(stored) and all(map(_matches, value, stored, strict=True))
     if isinstance(value, str) and isinstance(stored, str) and _REDACTED in stored:
         first, *others = map(re.escape, stored.split(_REDACTED))
         # Atomic groups keep the time linear, however many marks a model has written.

@@ -24,7 +24,7 @@ def current_token(agent: ConnectedAgent, key_scope: str) -> str:
     path = _secret_path(agent)
     try:
         secret = path.read_bytes()
-    except (FileNotFoundError, NotADirectoryError):  # the token was never renewed
+    except FileNotFoundError, NotADirectoryError:  # the token was never renewed
         secret = b""
     except OSError as error:
         raise system_refused(error, f"cannot read the token secret of {agent.id}", path=path) from error

@@ -295,7 +295,7 @@ def _verify_seal(path: Path, header: dict[str, Any], seal_object: Any) -> dict[s
 def _parse_line(line: bytes, path: Path, number: int) -> dict[str, Any]:
     try:
         return dict(json.loads(line))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         message = "is not a valid line of an `agentworld mcp` transcript"
         remedy = "if this file is an archive, pass it with --source" if number == 1 else None
         raise HashMismatch(message, field=f"{path}, line {number}", remedy=remedy) from None

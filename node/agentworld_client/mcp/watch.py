@@ -97,7 +97,7 @@ class WorldWatch:
         """Return whether the world is paused."""
         try:
             return await self.refresh()
-        except (GatewayError, GatewayUnreachable):
+        except GatewayError, GatewayUnreachable:
             # If the gateway is down instead, the request that the caller is waiting for reports that.
             return False
 

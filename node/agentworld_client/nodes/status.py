@@ -11,7 +11,7 @@ import dataclasses
 import enum
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_client.nodes.clock_skew import ClockSkew, find_skews
 from agentworld_client.nodes.disk_time import shortest_time_left
@@ -63,11 +63,10 @@ _MAX_NAME_LENGTH, _MAX_SENTENCE_LENGTH = 256, 1024
 _MAX_ENGINE_LENGTH = 128
 _VERDICT_STATE = re.compile(r"[A-Z][A-Za-z0-9]{0,63}")
 
-_T = TypeVar("_T")
 _PARSERS: dict[object, Callable[[object], Any]] = {}
 
 
-def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool = False) -> _T:
+def _json_field[T](parse: Callable[[object], T], path: str = "", *, nullable: bool = False) -> T:
     """Declare a dataclass field that is stored at a JSON path such as ``sync.lag``, by default at the field's name.
 
     ``parse`` validates the node's value, and returns the field's default for a missing or malformed one. If the field
@@ -76,7 +75,7 @@ def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool
     return dataclasses.field(default=parse(None), metadata={"read": parse, "place": path, "nullable": nullable})
 
 
-def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
+def _parser_for[T](kind: Callable[..., T]) -> Callable[[object], T]:
     """Return a parser for a dataclass whose fields are declared with ``_json_field``."""
     if kind in _PARSERS:
         return _PARSERS[kind]
@@ -86,7 +85,7 @@ def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
         *parents, key = _path_of(field).split(".")
         sections.setdefault(tuple(parents), []).append((field.name, key, field.metadata["read"]))
 
-    def read(value: object) -> _T:
+    def read(value: object) -> T:
         present = {}
         for parents, readers in sections.items():
             if isinstance(section := value_at(value, *parents), dict):

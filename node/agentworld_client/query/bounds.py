@@ -65,7 +65,7 @@ def parse_bound(value: object, *, field: str, now_ms: int, is_end: bool = False)
         return _parse_calendar_time(text, field=field, now_ms=now_ms, is_end=is_end)
     except _Ambiguous as error:
         raise InvalidField(error.args[0], field=field, value=value, remedy=error.args[1], reason=AMBIGUOUS) from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidField("is neither a height nor a time", field=field, value=value, remedy=_EXAMPLES) from None
 
 

@@ -53,11 +53,11 @@ def issue_warnings(found: Iterable[BuildWarning]) -> None:
     """Issue Python warnings. With the default filters, each is shown once, however many worlds use the script."""
     for warning in found:
         warnings.warn_explicit(
-            warning.message, warning.category, warning.file, warning.line, registry=_registry_of(warning)
+            warning.message, warning.category, warning.file, warning.line, registry=_registry_of(str(warning))
         )
 
 
 @functools.lru_cache(maxsize=256)
-def _registry_of(_warning: BuildWarning) -> dict[Any, Any]:
+def _registry_of(_warning: str) -> dict[Any, Any]:
     """Return the dict in which Python notes that it has shown a warning."""
     return {}

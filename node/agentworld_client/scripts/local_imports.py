@@ -78,7 +78,7 @@ def _find_module_names(key: str, source: bytes) -> set[str]:
     """Return the modules that a file may import. Each name that it imports from a package may be a module too."""
     try:
         nodes = list(ast.walk(ast.parse(source.decode("utf-8-sig", errors="replace"), file_of(key or "script"))))
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return set()  # building or running the file reports this, with its name and the line
     names = set[str]()
     for node in nodes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from agentworld_control import conditions as reasons
 from agentworld_control.proposals.status import Blocked
@@ -12,8 +11,6 @@ from agentworld_core.manifests.resources import World
 
 STEP_TIMEOUT_SECONDS = 60.0
 """The time limit for one turn on the ledger. The next turn continues where it stopped."""
-
-_T = TypeVar("_T")
 
 
 def find_suspension(world: World) -> Blocked | None:
@@ -35,7 +32,7 @@ def waiting_for_quorum(world: World) -> Blocked:
     return Blocked(reasons.WORLD_NOT_READY, message)
 
 
-async def run_step(step: Awaitable[_T], world: World) -> _T | Blocked:
+async def run_step[T](step: Awaitable[T], world: World) -> T | Blocked:
     """Await a step such as ``deploy_module``, and cancel it if the World does not commit in time."""
     try:
         async with asyncio.timeout(STEP_TIMEOUT_SECONDS):

@@ -299,7 +299,7 @@ def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
             signatures={key_id: bytes.fromhex(text) for key_id, text in document.pop("signatures").items()},
             signed=_signed_bytes(document),
         )
-    except (ValueError, LookupError, TypeError, AttributeError):  # the earliest stored backups are unsigned
+    except ValueError, LookupError, TypeError, AttributeError:  # the earliest stored backups are unsigned
         return DecryptedBackup(kept=backup)
 
 

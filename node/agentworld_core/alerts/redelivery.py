@@ -12,13 +12,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import TypeVar
 
 from agentworld_core.alerts.delivery import Counters
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RedeliverySpec
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,9 +62,9 @@ def next_run_ms(record: RedeliveryRecord, spec: RedeliverySpec, *, dead: int) ->
     return None if spec.suspend or not dead else record.last_ms + spec.interval_ms
 
 
-def choose_letters(
-    policy: RedeliveryPolicy, retry_limit: Sequence[_T], capacity: Sequence[_T], *, prefer_capacity_evicted: bool
-) -> tuple[list[_T], bool]:
+def choose_letters[T](
+    policy: RedeliveryPolicy, retry_limit: Sequence[T], capacity: Sequence[T], *, prefer_capacity_evicted: bool
+) -> tuple[list[T], bool]:
     """Choose the dead letters for one redelivery run, interleaving the two kinds so that neither starves.
 
     ``retry_limit`` holds the letters that exhausted their retries, and ``capacity`` those evicted from a full queue.
@@ -76,7 +73,7 @@ def choose_letters(
 
     Returns the chosen letters in order, and whether the next run should start with an evicted letter.
     """
-    chosen: list[_T] = []
+    chosen: list[T] = []
     exhausted, evicted = list(reversed(retry_limit)), list(reversed(capacity))
     streak = 0
     prefer_evicted = prefer_capacity_evicted

@@ -11,7 +11,7 @@ import bisect
 from collections.abc import Iterable
 from dataclasses import field, fields, replace
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -222,10 +222,7 @@ def governance_of(directory: Directory) -> Governance:
     return Governance(keys, directory.governance_threshold, key_names(directory))
 
 
-_Chain = TypeVar("_Chain", bound=ChainLinks)
-
-
-def with_rekey(chain: _Chain, carried: Directory | None) -> _Chain:
+def with_rekey[Chain: ChainLinks](chain: Chain, carried: Directory | None) -> Chain:
     """Return the chain with ``carried`` active at the next height if it is a rekey, and otherwise unchanged.
 
     ``carried`` is the membership directory in the next block, if any. A rekey is a directory without an activation

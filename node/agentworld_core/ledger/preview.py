@@ -83,7 +83,7 @@ def execute_early(
     check_actions(batch, chain.parameters, verified)
     try:
         execution = execute(chain, batch, header, action_root=batch.batch_id, monitor=_Monitor(clock, outcome))
-    except (_Abandoned, DeadlineExceeded):
+    except _Abandoned, DeadlineExceeded:
         return None
     return EarlyExecution(batch_id=batch.batch_id, execution=execution)
 

@@ -19,7 +19,7 @@ import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import MISSING
 from fractions import Fraction
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -31,8 +31,6 @@ Parser = Callable[[Any], Any]
 It raises InvalidField for an invalid value. The error's ``field`` is a path relative to that value.
 """
 
-_Spec = TypeVar("_Spec")
-_Mark = TypeVar("_Mark")
 _QUANTITY_UNITS = {
     "": Fraction(1),
     "m": Fraction(1, 1000),
@@ -194,7 +192,7 @@ def _implicit_check(hint: Any, spelling: Callable[[str], str]) -> Check:
     return boolean if kind is bool else section(kind, spelling)
 
 
-def marked_fields(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Iterator[tuple[str, _Mark]]:
+def marked_fields[Mark](spec: type[Any], mark: type[Mark], path: str = "spec") -> Iterator[tuple[str, Mark]]:
     """Yield the path and the mark of each field that is annotated with an instance of ``mark``.
 
     Nested specs are searched too, but list items are not.
@@ -205,7 +203,7 @@ def marked_fields(spec: type[Any], mark: type[_Mark], path: str = "spec") -> Ite
             yield from marked_fields(field.check.nested, mark, f"{path}.{name}")
 
 
-def read_spec(spec: type[_Spec], data: object, spelling: Callable[[str], str] = camel_case) -> _Spec:
+def read_spec[Spec](spec: type[Spec], data: object, spelling: Callable[[str], str] = camel_case) -> Spec:
     """Parse a mapping into an instance of ``spec``, or raise InvalidField if it is invalid.
 
     For an optional field, null, an empty string and an empty mapping select the default. Constraints between fields

@@ -13,7 +13,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import TypeVar
 
 from agentworld_core.codec import decode, decode_without_floats, encode, encode_value, schema_number, schema_table
 from agentworld_core.dataclass import dataclass
@@ -27,7 +26,6 @@ from agentworld_core.terminal import printable
 DRAFT_LIFETIME_MS = 14 * 24 * 3_600_000
 """The time that a document of a shared world has to collect signatures. Expiry is the only way to withdraw one."""
 
-_T = TypeVar("_T", bound=Directory | Revocation | Genesis)
 _SignerGroup = tuple[Sequence[KeyEntry], int]
 """A signer group: its keys, and the number of them that must sign."""
 
@@ -269,7 +267,9 @@ class Draft:
                 shortfalls.append(Shortfall(count, unsigned_keys))
         return tuple(shortfalls)
 
-    def _with_valid_signatures(self, document: _T, signatures: Iterable[KeySignature]) -> _T:
+    def _with_valid_signatures[T: Directory | Revocation | Genesis](
+        self, document: T, signatures: Iterable[KeySignature]
+    ) -> T:
         """Return a copy of the document that has only the valid ``signatures`` by keys that may sign it."""
         keys = {key.key_id: key.public_key for group, _ in self._signer_groups() for key in group}
         valid = valid_signatures(signatures, keys, signed_bytes(document))
@@ -340,7 +340,7 @@ def same_document(first: Draft, second: Draft) -> bool:
     return strip_signatures(first.document) == strip_signatures(second.document)
 
 
-def strip_signatures(document: _T) -> _T:
+def strip_signatures[T: Directory | Revocation | Genesis](document: T) -> T:
     """Return a copy of the document without signatures. For a genesis, its directory's are removed too."""
     if isinstance(document, Genesis):
         document = dataclasses.replace(document, directory=unsigned(document.directory))

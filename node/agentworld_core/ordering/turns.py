@@ -12,9 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
-from typing import TypeVar
 
-T = TypeVar("T")
 Name = str | int
 
 
@@ -88,7 +86,7 @@ class Queue:
         if self.parent is not None:
             self.parent.end_turn(self, is_empty and not self._served and not self._new)
 
-    def interleave(self, read: Callable[[Queue], Iterator[T]]) -> Iterator[T]:
+    def interleave[T](self, read: Callable[[Queue], Iterator[T]]) -> Iterator[T]:
         """Interleave the items that ``read`` yields for each leaf below this queue, in round-robin order.
 
         The cost is proportional to the number of items consumed, not to the number of queues.
@@ -107,7 +105,7 @@ class Queue:
             yield from filter(None, pair)
 
 
-def round_robin(iterators: Iterable[Iterator[T]]) -> Iterator[T]:
+def round_robin[T](iterators: Iterable[Iterator[T]]) -> Iterator[T]:
     """Yield one item of each iterator in turn, until all are exhausted."""
     while True:
         remaining: list[Iterator[T]] = []

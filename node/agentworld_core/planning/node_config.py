@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
@@ -49,7 +49,6 @@ from agentworld_core.ordering.rate import RateLimit
 ROLES = ("validator", "sequencer", "storage", "gateway", "observer", "executor")
 _count = integer(0, 2**53 - 1)
 _port = integer(0, 65_535)
-_T = TypeVar("_T")
 _strings = unique_strings(text(), 256)
 PEERS_FILE = "peers.json"
 """The name of the file that lists the validators and their addresses."""
@@ -317,7 +316,7 @@ class NodeConfig:
         return config
 
 
-def _parse(kind: type[_T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> _T:
+def _parse[T](kind: type[T], data: Mapping[str, Any], *, spelling: Callable[[str], str]) -> T:
     """Parse ``data`` into the dataclass ``kind``. If it is invalid, raise only the first violation."""
     try:
         return read_spec(kind, data, spelling)

@@ -22,7 +22,7 @@ import threading
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from agentworld_client.nodes.status import AlertsState, LastAlert, SinkState
 from agentworld_core.alerts.delivery import is_outage, retry_delay_ms
@@ -44,9 +44,6 @@ POLL_INTERVAL_SECONDS = 1.0
 REFRESH_INTERVAL_SECONDS = 60.0
 STALE_ATTEMPT_SECONDS = 3.0
 """How long a manual replay waits for an attempt in progress, which may hang on a connection from before the repair."""
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(kw_only=True, eq=False)
@@ -125,7 +122,7 @@ class AlertDelivery:
             ),
         )
 
-    async def update_queue(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def update_queue[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a function that modifies the queue in a worker thread, refresh ``counters``, and return its result."""
 
         def run() -> T:
@@ -153,7 +150,7 @@ class AlertDelivery:
                     self.log_queue_error(error)
             await sleep_aligned(POLL_INTERVAL_SECONDS)
 
-    async def _update_with_retry(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def _update_with_retry[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a function that modifies the alert queue, and retry it until the write succeeds.
 
         The calling task sends nothing in the meantime. An alert is thus not resent while its outcome cannot be

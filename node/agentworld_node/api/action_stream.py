@@ -143,7 +143,7 @@ class ActionStream:
         else:
             self._admit(entry)
 
-    def take_results(self) -> Generator[dict[str, Any], None, None]:
+    def take_results(self) -> Generator[dict[str, Any]]:
         """Yield the fields of the results that are ready. The caller may close the iterator, and continue later."""
         count = 0
         try:

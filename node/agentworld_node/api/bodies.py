@@ -37,7 +37,7 @@ def compression_of(request: web.Request) -> str | None:
     return None if encoding in ("", "identity") else encoding
 
 
-async def read_chunks(request: web.Request) -> AsyncGenerator[bytes, None]:
+async def read_chunks(request: web.Request) -> AsyncGenerator[bytes]:
     """Yield the decompressed body in chunks, none of which is empty. Nothing is decompressed ahead of the caller.
 
     Raises HTTPRequestEntityTooLarge if the body exceeds the application's ``client_max_size``, before or after

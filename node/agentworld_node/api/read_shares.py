@@ -10,15 +10,12 @@ import itertools
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from aiohttp import web
 
 from agentworld_core.ordering.work_shares import WORK_PER_MS, WorkShares
 from agentworld_node.api.connections import Turns
 from agentworld_util.clock import monotonic_ms
-
-_T = TypeVar("_T")
 
 
 class ReadShares:
@@ -45,13 +42,13 @@ class ReadShares:
             await asyncio.sleep(max(0, shares.rest_until_ms - monotonic_ms()) / 1000)
             yield
 
-    async def run(
-        self, agent_id: str, read: Callable[[], _T], *, in_thread: Callable[[Callable[[], _T]], Awaitable[_T]]
-    ) -> _T:
+    async def run[T](
+        self, agent_id: str, read: Callable[[], T], *, in_thread: Callable[[Callable[[], T]], Awaitable[T]]
+    ) -> T:
         """Run a read in a thread, and charge its CPU time to an agent, even if it fails."""
         cpu_ms = 0
 
-        def measure() -> _T:
+        def measure() -> T:
             nonlocal cpu_ms
             started_ms = _thread_ms()
             try:

@@ -8,7 +8,7 @@ import gzip
 import logging
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 from aiohttp.typedefs import Middleware
@@ -32,7 +32,6 @@ from agentworld_node.api.limits import MAX_BODY_BYTES
 JSON = "application/json"
 # Smaller responses are not worth compressing.
 MIN_COMPRESSED_BYTES = 1024
-_T = TypeVar("_T")
 
 
 def build_query_check(parameters: Mapping[Any, Collection[str]]) -> Middleware:
@@ -119,7 +118,7 @@ def check_media_type(request: web.Request, media_types: Collection[str]) -> str:
     return request.content_type
 
 
-def decode_message(cls: type[_T], body: bytes) -> _T:
+def decode_message[T](cls: type[T], body: bytes) -> T:
     """Decode a CBOR request body as a message of type ``cls``.
 
     A decoding error names the invalid field, or "body" if the body is not such a message at all.
@@ -216,7 +215,7 @@ def _action_from_json(item: object, prefix: str) -> ActionEnvelope:
 def _from_hex(value: object, field: str) -> bytes:
     try:
         return bytes.fromhex(value)  # type: ignore[arg-type]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidField("must be a hexadecimal string", field=field, value=value) from None
 
 
@@ -248,7 +247,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         return _convert_aiohttp_error(request, error)
     except web.RequestPayloadError:
         return error_response(InvalidField("is incomplete or does not match the request headers", field="body"))
-    except (asyncio.CancelledError, ConnectionError):  # the client has disconnected
+    except asyncio.CancelledError, ConnectionError:  # the client has disconnected
         raise
     except Exception:
         log.exception("%s %s failed", request.method, request.path)

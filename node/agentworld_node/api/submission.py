@@ -263,7 +263,7 @@ async def _receive_from_agent(
         del body
     except RateLimited:
         raise
-    except (AgentWorldError, web.HTTPException):
+    except AgentWorldError, web.HTTPException:
         rate_limiter.charge_request(connection.share)
         rate_limiter.charge_body(connection.share, body_bytes)
         raise

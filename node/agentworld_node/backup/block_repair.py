@@ -63,11 +63,11 @@ class BlockRepairer:
         for height in heights:
             try:
                 ids = self.ledger.blobs_at(height)
-            except (BlobNotFound, BlobCorrupt):
+            except BlobNotFound, BlobCorrupt:
                 ids = self.ledger.unreadable([height])
                 for blob_id in set(ids) - blob_ids:  # the header is damaged, and may refer to the blobs that we seek
                     self.ledger.on_damaged(blob_id)
-            except (NotFound, StateMismatch):
+            except NotFound, StateMismatch:
                 continue  # pruned meanwhile
             found |= dict.fromkeys(blob_ids.intersection(ids), height)
         return found

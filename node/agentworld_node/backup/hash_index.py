@@ -155,7 +155,7 @@ class HashIndex:
         name = table.path(self._genesis_hash)
         try:
             return await self._store.get_intact(name, partial(_parse, name), limit=MAX_TABLE_BYTES)
-        except (DamagedObject, TooLarge):
+        except DamagedObject, TooLarge:
             log.warning("ignoring the corrupt object %s in the bucket", name)
             return None
 

@@ -13,7 +13,7 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Iterator, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from agentworld_client.bucket.layout import PAGE_ROWS
 from agentworld_client.bucket.object_store import explained_errors
@@ -45,7 +45,6 @@ from agentworld_node.util.aio import start_shared_task
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # The longest silence of the bucket. A peer waits 10 s, so it gets our error message instead of a timeout.
 READ_SECONDS = 8.0
@@ -68,7 +67,7 @@ def _optional_read() -> Iterator[None]:
         log.info("not using a snapshot in the bucket: %s", error.__cause__ or error.code)
 
 
-class _ResumableReads(Generic[T]):
+class _ResumableReads[T]:
     """Lets a read from the bucket continue after its caller has given up, and hands it to the caller's next attempt.
 
     A peer hears nothing while this node downloads. If the link to the bucket is slow, the peer's request times out, and

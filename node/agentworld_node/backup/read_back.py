@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from agentworld_client.bucket.block_segment import PackedBlock, damage_error, packed_size
 from agentworld_client.bucket.layout import (
@@ -41,13 +40,12 @@ from agentworld_node.ledger.blocks import block_blob_ids
 log = logging.getLogger(__name__)
 
 Step = Callable[[], Awaitable[object]]
-_T = TypeVar("_T")
 
 DOCUMENTS_PER_SCAN = 32
 """A scan reads this many of the newest directories and as many older ones in turn. The same holds for revocations."""
 
 
-def _select_for_scan(items: Sequence[_T], scan: int) -> list[_T]:
+def _select_for_scan[T](items: Sequence[T], scan: int) -> list[T]:
     older = max(0, len(items) - DOCUMENTS_PER_SCAN)
     first = scan * DOCUMENTS_PER_SCAN
     return [*(items[(first + step) % older] for step in range(min(older, DOCUMENTS_PER_SCAN))), *items[older:]]
@@ -85,7 +83,7 @@ class ReadBack:
         try:
             with explained_errors(self._spec, field=subject):
                 await step()
-        except (BucketUnreachable, ChecksumRequired, DivergentHistory, NotOwner):
+        except BucketUnreachable, ChecksumRequired, DivergentHistory, NotOwner:
             raise
         except AgentWorldError as error:
             if self._ledger.failure is not None:

@@ -9,7 +9,6 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from agentworld_client.bucket.object_store import (
     ObjectStore,
@@ -30,7 +29,6 @@ from agentworld_util.ca_bundle import read_ca_bundle
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RETRY_SECONDS = 30.0
 REUSE_SECONDS = 60.0
@@ -77,7 +75,7 @@ async def download_blobs(
                 yield {blob_id: await download_blob(source, blob_id, height=heights.get(blob_id))}
 
 
-class Reused(Generic[T]):
+class Reused[T]:
     """Keeps a reader of a bucket for a minute, so that consecutive requests share its connections and its cache.
 
     The time limit frees the memory, and keeps the cache from hiding that the bucket has lost an object.
@@ -212,7 +210,7 @@ class BucketReader:
         await self.request(download, height=newest)
         return blobs
 
-    async def request(
+    async def request[T](
         self,
         operation: Callable[[BucketSource], Awaitable[T]],
         *,

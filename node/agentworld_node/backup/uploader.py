@@ -17,7 +17,6 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 from agentworld_client.bucket.layout import first_on_page
 from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
@@ -40,7 +39,6 @@ from agentworld_util.clock import unix_ms
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 # The maximum delay between polls for new blocks. The delay is random, so that usually only one node uploads them.
 MAX_POLL_SECONDS = 10.0
@@ -214,7 +212,7 @@ class BucketUploader(BucketReader):
         """Return a value that changes with the access key. It is stored, and so is too short to reveal the key."""
         try:
             return "" if spec is None else content_id(b"\0".join(map(self.secrets, spec.secrets)))[:6]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""  # opening the bucket reports that
 
     def committed(self, bundle: BlockBundle) -> None:
@@ -245,7 +243,7 @@ class BucketUploader(BucketReader):
         """Whether this node has a bucket to read from: the world's own, or the one from which it was restored."""
         return self.spec() is not None or (self.restore_bucket is not None and self.restore_bucket.spec() is not None)
 
-    async def request(
+    async def request[T](
         self, operation: Callable[[BucketSource], Awaitable[T]], *, height: int | None = None
     ) -> T | None:
         """Run ``operation`` on the world's bucket and on the bucket it was restored from, until one yields something.

@@ -226,7 +226,7 @@ class GatewayRole:
                 )
                 if saved.own:
                     self._own_actions.restore(entry)
-            except (Busy, ActorLimit):
+            except Busy, ActorLimit:
                 to_retry.append(saved)
             except AgentWorldError as error:
                 log.info(

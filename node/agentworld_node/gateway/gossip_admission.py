@@ -261,7 +261,7 @@ class GossipAdmission:
             self._overflow.add(entry)
         try:
             self._pool_gossiped(entry, error, blocked_actors)
-        except (Busy, ActorLimit):
+        except Busy, ActorLimit:
             if error is None:
                 self._overflow.add(entry)
             raise
@@ -273,7 +273,7 @@ class GossipAdmission:
             try:
                 if self.pool.deduplicator.filter_unseen([entry.action]):
                     self._pool_gossiped(entry, self.pool.recheck_key(entry.action, None), {})
-            except (Busy, ActorLimit):
+            except Busy, ActorLimit:
                 return False
             except AgentWorldError as refused:
                 self._count_refused(refused)

@@ -11,17 +11,15 @@ import itertools
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import ActionEnvelope
 from agentworld_node.action_verifier import MAX_INLINE_ACTIONS
 from agentworld_node.util.aio import SMALL_BYTES
 
-R = TypeVar("R")
 
-
-class Request(NamedTuple, Generic[R]):
+class Request[R](NamedTuple):
     """The actions that a client has sent together. See ``ClientAdmission.submit_soon``."""
 
     actions: Sequence[ActionEnvelope]
@@ -31,7 +29,7 @@ class Request(NamedTuple, Generic[R]):
     will_wait: bool = False
 
 
-class Intake(Generic[R]):
+class Intake[R]:
     """Passes requests to ``process`` in rounds that are small enough to be verified on the event loop.
 
     If more requests wait than fit into a round, their sources take turns. The requests of one source keep their order.

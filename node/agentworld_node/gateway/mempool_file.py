@@ -206,7 +206,7 @@ def read_mempool_file(path: Path, *, files: FileSystem = LOCAL_FILES) -> tuple[s
                 raise NewerFormat("the mempool file", number, known=_FORMAT_VERSION, field=str(path))
             raise PoolDamaged("has an unknown format", field=str(path), value=document["format"])
         return str(document["world"]), [_parse_saved_action(item) for item in document["actions"]]
-    except (NewerFormat, PoolDamaged):
+    except NewerFormat, PoolDamaged:
         raise
     except (AgentWorldError, KeyError, TypeError, ValueError) as error:
         raise PoolDamaged(f"is not a valid mempool file: {error}", field=str(path)) from error

@@ -238,7 +238,7 @@ def stored_manifest(world: WorldFile, height: int) -> SnapshotManifest | None:
     try:
         reference = None if row is None else read_block(world, row).snapshot_ref
         return None if reference is None else load_manifest(reference, world.get)
-    except (BlobNotFound, BlobCorrupt):
+    except BlobNotFound, BlobCorrupt:
         return None
 
 

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_node.ledger.blocks import BEGUN_AT, GENESIS, has_snapshot, read_block
@@ -25,7 +25,6 @@ from agentworld_node.storage.world_file import FIRST, WorldFile, split_content
 
 log = logging.getLogger(__name__)
 
-_Item = TypeVar("_Item", bound=tuple[Any, ...])
 
 BATCH_ROWS = 20_000
 """The maximum number of rows in one transaction, which limits the work that a kill can undo."""
@@ -181,19 +180,21 @@ def content_batches(source: Path, *, after: int) -> Iterator[Sequence[tuple[Any,
     return batches_by_size(readable_rows(source, "content", "place", after=after), max_items=BATCH_ROWS)
 
 
-def batches(rows: Iterable[_Item]) -> Iterator[Sequence[_Item]]:
+def batches[Item: tuple[Any, ...]](rows: Iterable[Item]) -> Iterator[Sequence[Item]]:
     """Yield small rows in non-empty batches of up to ``BATCH_ROWS``."""
     remaining = iter(rows)
     while batch := list(itertools.islice(remaining, BATCH_ROWS)):
         yield batch
 
 
-def batches_by_size(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[Sequence[_Item]]:
+def batches_by_size[Item: tuple[Any, ...]](
+    items: Iterable[Item], *, max_items: int = sys.maxsize
+) -> Iterator[Sequence[Item]]:
     """Yield items in batches that are limited by the size of each item's last field, its data.
 
     The caller writes each batch in its own transaction, which limits the extra disk space that it needs.
     """
-    batch: list[_Item] = []
+    batch: list[Item] = []
     size = 0
     for item in items:
         batch.append(item)

@@ -519,7 +519,7 @@ class Ledger:
         def blob_or_none(content_hash: str) -> bytes | None:
             try:
                 return self.blob(content_hash)
-            except (BlobNotFound, BlobCorrupt):
+            except BlobNotFound, BlobCorrupt:
                 return None
 
         for content_hash, data in zip(content_ids, self._world.get_each(content_ids), strict=True):
@@ -539,7 +539,7 @@ class Ledger:
         """
         try:
             return self._world.get(content_hash)
-        except (BlobNotFound, BlobCorrupt):
+        except BlobNotFound, BlobCorrupt:
             self.on_damaged(content_hash)
             raise
 

@@ -290,7 +290,7 @@ def _import_bundle(world: WorldFile, bundle: BlockBundle) -> None:
     """Store a block from the format 1 log, and index its receipts if their blob was migrated."""
     try:
         receipts = read_receipts(world, bundle.block)
-    except (BlobNotFound, BlobCorrupt):
+    except BlobNotFound, BlobCorrupt:
         # A crash has lost the receipts. The block is newer than the latest snapshot, so the node executes it again.
         receipts = ()
     put_parts(world, bundle, (), receipts)

@@ -131,7 +131,7 @@ class Recovery:
         try:
             stated = read_events(bundle.block.segments, self._world.get)
             stack = DiagnosticReplay(chain, bundle).compare(stated, engine=engine_name())
-        except (BlobNotFound, BlobCorrupt, StateMismatch):
+        except BlobNotFound, BlobCorrupt, StateMismatch:
             return ""
         return "" if stack is None else str(stack)
 

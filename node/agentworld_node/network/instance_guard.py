@@ -314,6 +314,6 @@ async def _probe(rival: TlsStream, nonce: bytes) -> bytes | None:
         reply = await rival.request(PROVE_LIFE, nonce, timeout=PROBE_SECONDS)
     except Busy:
         return b""
-    except (PeerUnavailable, TimeoutError):
+    except PeerUnavailable, TimeoutError:
         return None
     return reply.body[:_MAX_SIGN_BYTES] if reply.ok else b""

@@ -15,7 +15,7 @@ import logging
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id, protocol
@@ -47,7 +47,6 @@ _MAX_FORWARDS_FOR_UNKNOWN_PEERS = 16
 _PROVIDER_TTL_SECONDS = 48 * 3600.0
 # Follows the key in a query to ask the receiver to forward the query to its own peers.
 _FORWARD_FLAG = b"\1"
-T = TypeVar("T")
 
 
 class Dht(Protocol):
@@ -212,7 +211,7 @@ async def _no_results() -> list[Any]:
     return []
 
 
-def interleave(sources: Iterable[Iterable[T]]) -> Iterator[T]:
+def interleave[T](sources: Iterable[Iterable[T]]) -> Iterator[T]:
     """Yield the items of the sources in round-robin order, so that one source cannot fill a limited result list.
 
     Empty items are skipped.

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import TypeVar
 
 from agentworld_node.network.interface import Discovery, Peer
 
 PROVIDER_TTL_SECONDS = 600.0
 VALUE_TTL_SECONDS = 300.0
 
-T = TypeVar("T")
 # The time and the result of the last successful lookup, by key.
-_Cache = dict[str, tuple[float, Sequence[T]]]
+type _Cache[T] = dict[str, tuple[float, Sequence[T]]]
 
 
 class CachedLookups:
@@ -41,7 +39,7 @@ class CachedLookups:
         return await _cached(self._values, key, VALUE_TTL_SECONDS, self._discovery.get)
 
 
-async def _cached(
+async def _cached[T](
     cache: _Cache[T], key: str, ttl_seconds: float, look_up: Callable[[str], Awaitable[Sequence[T]]]
 ) -> Sequence[T]:
     """Evict the expired entries, then return the cached result for a key, or look it up and cache it if not empty."""

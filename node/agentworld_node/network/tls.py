@@ -552,7 +552,7 @@ class TlsNetwork:
             try:
                 connection, (host, *_) = listener.accept()
                 connection.setblocking(False)
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 continue
             except OSError as error:  # usually too many open files
                 logger.warning("failed to accept a peer connection: %s", reason_of(error))

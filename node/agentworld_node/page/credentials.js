@@ -48,7 +48,7 @@ export function readClaims(token) {
 /** Return a module of Node.js. Unlike an import, this does not break the bundlers that build for a browser. */
 export function builtinModule(name, setting) {
   if (typeof globalThis.process?.getBuiltinModule === "function") return process.getBuiltinModule(name);
-  throw invalidSetting(setting, "works only in Node.js 20.16, 22.3 and later; remove it, or upgrade Node.js");
+  throw invalidSetting(setting, "works only in Node.js; remove it");
 }
 
 export const invalidSetting = (setting, problem) =>

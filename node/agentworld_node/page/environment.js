@@ -115,7 +115,7 @@ export function resolveTrust(url, ca, signal) {
   if (fingerprint && typeof globalThis.process?.getBuiltinModule === "function")
     return { defaultPort: 443, createConnection: (target, done) => connectPinned(target, fingerprint, signal, done) };
   const pem = resolveCa(url, ca);
-  // As in curl and the Python client, an intermediate CA is trusted without its root. This needs Node.js 20.18.
+  // As in curl and the Python client, an intermediate CA is trusted without its root.
   return pem ? { ca: pem, rejectUnauthorized: true, allowPartialTrustChain: true } : null;
 }
 

@@ -9,7 +9,7 @@ export function setNodejsOpener(open) {
   openInNodejs = open;
 }
 
-/** Return whether this runtime can open a WebSocket. Node.js can since versions 20.16 and 22.3. */
+/** Return whether this runtime can open a WebSocket. */
 export function supportsWebSocket() {
   const { process, WebSocket } = globalThis;
   return Boolean(process?.versions?.node ? openInNodejs && process.getBuiltinModule : WebSocket);

@@ -59,7 +59,7 @@ def _find_key_set_url(document: bytes, issuer: str) -> str:
     try:
         fields = json.loads(document)
         named_issuer, url = fields["issuer"], fields["jwks_uri"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         raise NotAvailable(f"its {DISCOVERY_PATH} is not an OpenID Connect discovery document") from None
     if isinstance(named_issuer, str) and "{tenantid}" in named_issuer:
         example = named_issuer.replace("{tenantid}", "TENANT_ID")

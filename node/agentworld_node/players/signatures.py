@@ -60,7 +60,7 @@ def parse_token(token: str) -> UnverifiedToken:
     """Decode a JWT without verifying it. Raise Unauthenticated if it is malformed or has an unsupported algorithm."""
     try:
         decoded = jwt.decode_complete(token, options={"verify_signature": False})
-    except (jwt.PyJWTError, RecursionError, UnicodeError):
+    except jwt.PyJWTError, RecursionError, UnicodeError:
         remedy = "copy the whole link or token again"
         error = invalid_token_error("is damaged or incomplete", is_ticket=False)
         raise Unauthenticated(error.message, remedy=remedy, reason=error.reason) from None
@@ -94,7 +94,7 @@ def parse_key_set(document: str | bytes) -> tuple[SigningKey, ...]:
     """Return the usable signing keys of a JSON Web Key Set, which may be none. Raise InvalidField if it is no set."""
     try:
         entries = json.loads(document)["keys"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         entries = None
     if not isinstance(entries, list):
         raise InvalidField("is not a JSON Web Key Set")
@@ -116,7 +116,7 @@ def _parse_key(entry: dict[str, Any]) -> SigningKey | None:
         return None
     try:
         key = jwt.PyJWK(entry)
-    except (jwt.PyJWTError, ValueError, LookupError, TypeError, NotImplementedError):
+    except jwt.PyJWTError, ValueError, LookupError, TypeError, NotImplementedError:
         return None
     is_rsa = key.key_type == "RSA"
     if key.algorithm_name not in ALGORITHMS or (is_rsa and key.key.key_size < MIN_RSA_BITS):
@@ -132,12 +132,11 @@ def verify_token(token: UnverifiedToken, key: SigningKey, *, issuer: str, audien
     if has_other_id or token.algorithm not in key.algorithms:
         return None
     try:
-        return jwt.decode(
-            token.text, key.public_key, key.algorithms, issuer=issuer, audience=audience, options=_UNCHECKED_CLAIMS
-        )
-    except (jwt.InvalidSignatureError, jwt.InvalidKeyError):
+        bound_key = jwt.Key.load(key.public_key, token.algorithm)
+        return jwt.decode(token.text, bound_key, issuer=issuer, audience=audience, options=_UNCHECKED_CLAIMS)
+    except jwt.InvalidSignatureError, jwt.InvalidKeyError:
         return None
-    except (jwt.InvalidAudienceError, jwt.MissingRequiredClaimError):
+    except jwt.InvalidAudienceError, jwt.MissingRequiredClaimError:
         raise token.error(f"is not meant for this world: its claim aud must contain {audience}") from None
     except jwt.PyJWTError as error:
         raise token.error(f"is invalid: {error}") from None

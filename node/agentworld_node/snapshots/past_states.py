@@ -128,7 +128,7 @@ class PastStates:
             block = await self._block(height)
             try:
                 return await asyncio.to_thread(_restore_state, block, self.ledger.blob)
-            except (BlobNotFound, BlobCorrupt):
+            except BlobNotFound, BlobCorrupt:
                 blobs = await self.history.snapshot(str(block.snapshot_ref))
                 return await asyncio.to_thread(_restore_state, block, blobs.__getitem__)
         except AgentWorldError as error:

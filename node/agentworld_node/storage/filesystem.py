@@ -84,7 +84,7 @@ class FileSystem:
         """Return the size of a regular file in bytes, or None if there is no regular file at the path."""
         try:
             status = path.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status.st_size if stat.S_ISREG(status.st_mode) else None
 
@@ -291,6 +291,6 @@ class DataDirWatch:
         """Return the device and inode number of the file, or None if it does not exist."""
         try:
             status = self._path.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status.st_dev, status.st_ino

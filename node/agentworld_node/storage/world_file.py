@@ -23,6 +23,7 @@ import sqlite3
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from compression import zstd
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from operator import itemgetter
@@ -45,11 +46,6 @@ from agentworld_node.storage.errors import (
 )
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.sqlite_file import SqliteFile
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 WORLD_DB = "world.sqlite"
 """The file name of the world database in a data directory."""
@@ -572,7 +568,7 @@ class WorldFile(SqliteFile):
     def _get_or_none(self, blob_hash: str) -> bytes | None:
         try:
             return self.get(blob_hash)
-        except (BlobNotFound, BlobCorrupt):
+        except BlobNotFound, BlobCorrupt:
             return None
 
     def _content(self, place: int) -> bytes | None:
@@ -930,5 +926,5 @@ def _decompress(sizes: str, data: bytes) -> bytes | None:
     """
     try:
         return data if len(data) == sum(map(int, sizes.split())) else zstd.decompress(data)
-    except (ValueError, zstd.ZstdError):
+    except ValueError, zstd.ZstdError:
         return None

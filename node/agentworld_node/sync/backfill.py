@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import accumulate
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_client.bucket.layout import page_name
 from agentworld_client.bucket.source import BucketSource
@@ -76,7 +76,6 @@ from agentworld_node.sync.peer_requests import decode_request
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
@@ -215,7 +214,7 @@ class HistoryFetcher:
         """Return the height of the block with this hash, by fetching it from peers or the bucket; None if not found."""
         try:
             return decode(WorldBlock, await self.blob(block_hash), limit=MAX_BLOB_BYTES).height
-        except (NotFound, MalformedEncoding):
+        except NotFound, MalformedEncoding:
             return None
 
     async def receipt(self, action_id: str) -> Receipt | None:
@@ -330,7 +329,7 @@ class HistoryFetcher:
                 error.remedy = error.remedy or "after a restore, wait until the nodes have fetched the history"
             raise
 
-    async def _read_bucket(self, read: Callable[[BucketSource], Awaitable[T]], height: int) -> T | None:
+    async def _read_bucket[T](self, read: Callable[[BucketSource], Awaitable[T]], height: int) -> T | None:
         """Return the result of ``read`` for a block, or None if no bucket answers. Raises _BucketDamaged."""
         errors = list[AgentWorldError]()
 
@@ -575,7 +574,7 @@ async def _require_blob(request: GetContents, _peer_id: str, response: bytes) ->
         raise NotFound("block not found on the peer", field="ids", value=request.ids[0])
 
 
-async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
+async def _try_peers[T](request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
     """Await a request to peers as a fallback after a read from the bucket has failed.
 
     If the peers fail too, this raises ``bucket_error``, because the bucket's failure is the real cause.

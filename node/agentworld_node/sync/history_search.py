@@ -12,7 +12,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_client.events import EventFilter
 from agentworld_client.query.search_keys import search_keys
@@ -40,7 +40,6 @@ from agentworld_node.sync.peer_requests import PeerRequester, ResponseHandler, d
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 FIND_BLOCKS = protocol("find_blocks")
 GET_ACTIVITY = protocol("get_activity")
@@ -183,7 +182,7 @@ class HistorySearch:
             spans = await asyncio.to_thread(self._ledger.activity, bounds)
         return encode(Activity(self._ledger.first_height, spans))
 
-    async def _ask(self, name: str, request: FindBlocks | GetActivity, handle: ResponseHandler[T]) -> T | None:
+    async def _ask[T](self, name: str, request: FindBlocks | GetActivity, handle: ResponseHandler[T]) -> T | None:
         """Send a request to the trusted peers, storage nodes first. Returns None if none of them can answer it."""
         members = self._ledger.next_directory().members
         storing = {member.peer_id for member in members if "storage" in member.roles}

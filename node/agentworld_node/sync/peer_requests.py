@@ -15,7 +15,7 @@ import dataclasses
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
@@ -38,8 +38,7 @@ MAX_ROUND_TRIP_MS = 2_000
 LARGE_RESPONSE_BYTES = 128 * 1024
 FAILURES_BEFORE_WARNING = 3
 
-T = TypeVar("T")
-ResponseHandler = Callable[[str, bytes], Awaitable[T]]
+type ResponseHandler[T] = Callable[[str, bytes], Awaitable[T]]
 _Pending = dict[asyncio.Task[bytes], PeerTransfer]
 
 
@@ -54,7 +53,7 @@ class PeerRequester:
         self._in_flight: Counter[str] = Counter()  # requests in flight, by peer
         self._failures = Counter[str]()  # consecutive requests that no peer has served, by subject
 
-    async def request(
+    async def request[T](
         self,
         protocol: str,
         payload: bytes,
@@ -248,7 +247,7 @@ class PeerRequester:
         self.scores.record_response(transfer.peer_id, subject, took_ms=_latency_ms(transfer))
         return response
 
-    async def _process_response(
+    async def _process_response[T](
         self, peer_id: str, subject: str, request: asyncio.Task[bytes], handle_response: ResponseHandler[T]
     ) -> T:
         """Pass the response of a finished request to ``handle_response``, and ban the peer if it is invalid."""
@@ -275,10 +274,9 @@ class _WorldRequest(Protocol):
     def world_id(self) -> str: ...
 
 
-RequestT = TypeVar("RequestT", bound=_WorldRequest)
-
-
-def decode_request(kind: type[RequestT], payload: bytes, *, world_id: str, limit: int) -> RequestT:
+def decode_request[RequestT: _WorldRequest](
+    kind: type[RequestT], payload: bytes, *, world_id: str, limit: int
+) -> RequestT:
     """Decode a peer's request of at most ``limit`` bytes as the message type ``kind``.
 
     Raises WrongWorld if the request is for another world, and another AgentWorldError if it is malformed.

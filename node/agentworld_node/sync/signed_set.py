@@ -15,7 +15,6 @@ import itertools
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import Generic, TypeVar
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
@@ -58,8 +57,6 @@ MAX_LOGGED_REFUSALS = 16
 # The rate at which a peer may send messages that we refuse but that may be valid, before we ban the peer.
 TOLERATED_REFUSALS = RateLimit(per_second=8, burst=256)
 
-Item = TypeVar("Item")
-
 
 @dataclass(frozen=True)
 class SetComparison:
@@ -75,7 +72,7 @@ class SetComparison:
     refused: int = 0
 
 
-class SignedSet(ABC, Generic[Item]):
+class SignedSet[Item](ABC):
     """A grow-only set of signed items. Subclasses define how the items are decoded, compared, verified and stored.
 
     ``SignedSetExchange`` synchronizes any such set with peers. ``gossip`` is the name of the topic for single items,
@@ -164,7 +161,7 @@ class RefusedMessages:
         log.log(logging.WARNING if is_warning else logging.DEBUG, "rejected %s from %s: %s", subject, peer_id, error)
 
 
-class SignedSetExchange(Generic[Item]):
+class SignedSetExchange[Item]:
     """Synchronizes a grow-only set of signed items, such as key revocations, with peers.
 
     It gossips new items, fetches missing ones, and answers the requests of peers.

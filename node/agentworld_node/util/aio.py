@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 SMALL_BYTES = 4 * 1024
 """Inputs up to this size are decoded and checked on the event loop, which takes a few milliseconds at worst.
@@ -13,11 +13,8 @@ SMALL_BYTES = 4 * 1024
 A handoff to a thread and back costs about 0.2 ms of CPU time, and more in latency.
 """
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-async def offload(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def offload[**P, T](size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call ``work`` and return its result: in a thread if its input ``size`` exceeds SMALL_BYTES, otherwise inline."""
     if size <= SMALL_BYTES:
         return work(*args, **kwargs)
@@ -40,7 +37,7 @@ async def sleep_aligned(seconds: float) -> None:
     await asyncio.sleep(seconds)
 
 
-def start_shared_task(work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
+def start_shared_task[T](work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
     """Start a task that callers await through ``asyncio.shield``, so that it finishes even if they are canceled.
 
     Callers that are still waiting receive its result or exception. If none is left, asyncio's "exception was never

@@ -75,7 +75,7 @@ def read_policy(world: str, owned_secrets: Mapping[str, Object]) -> AccessPolicy
     try:
         document = decode_json(data_of(secret).get(ACCESS_FILE, b""))
         return AccessPolicy.from_dict(document) if isinstance(document, dict) else None
-    except (ValueError, InvalidField):
+    except ValueError, InvalidField:
         return None
 
 

@@ -14,7 +14,7 @@ import dataclasses
 import json
 from collections.abc import Mapping
 from fractions import Fraction
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -38,7 +38,6 @@ from agentworld_util.nested import value_at
 
 DEFAULTS_VARIABLE = "WORLD_DEFAULTS"
 
-_Template = TypeVar("_Template", bound=PodTemplate)
 _VALIDATOR_RESOURCES, _FOLLOWER_RESOURCES = PodTemplate().resources, FollowerTemplate().resources
 _object_labels, _node_labels = labels("agentworld.dev/", "app.kubernetes.io/"), labels()
 
@@ -121,9 +120,9 @@ def _merge_world(world: World, defaults: WorldDefaults, raw_world: Object) -> tu
     return merged, {name: value for name, value in inherited.items() if value}
 
 
-def _merge_template(
-    template: _Template, defaults: WorldDefaults, raw: Object, given: GivenMetadata
-) -> tuple[_Template, Object]:
+def _merge_template[Template: PodTemplate](
+    template: Template, defaults: WorldDefaults, raw: Object, given: GivenMetadata
+) -> tuple[Template, Object]:
     """Return a pod template with the defaults, and the values that it has taken from them. ``raw`` is its manifest.
 
     A replica that is leaving keeps its last template, which may have values that the World's manifest has dropped.

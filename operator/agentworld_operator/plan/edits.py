@@ -15,7 +15,7 @@ import dataclasses
 import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -29,7 +29,6 @@ from agentworld_operator.resources.objects import COMPONENT_LABEL, Object, data_
 
 log = logging.getLogger(__name__)
 
-_Member = TypeVar("_Member", Validator, MembershipKey)
 
 EDITS_RESTORED = "agentworld.dev/edits-restored"
 """The annotation of a Validator that was generated again and has received the edits in its record."""
@@ -167,7 +166,7 @@ def plan_with_records(
     return dataclasses.replace(topology, keys=tuple(planned.values()), implied=tuple(implied))
 
 
-def _with_edits(resource: _Member, records: Records) -> _Member:
+def _with_edits[Member: (Validator, MembershipKey)](resource: Member, records: Records) -> Member:
     """Return a generated resource with the recorded edits that it has yet to receive."""
     record = records.get((type(resource).__name__, resource.name))
     if record is None or not record.is_missing_from(resource.metadata):

@@ -211,7 +211,7 @@ def read_settings(config_map: Mapping[str, Any]) -> NodeSettings:
     """Return the settings in the nodes' ConfigMap, or the defaults if they are missing, damaged or too new."""
     try:
         return NodeSettings.from_dict(decode_json(config_map["data"][SETTINGS_FILE]))
-    except (LookupError, TypeError, ValueError, AgentWorldError):
+    except LookupError, TypeError, ValueError, AgentWorldError:
         return NodeSettings()
 
 

@@ -178,5 +178,5 @@ def _parse_progress(text: str) -> RotationProgress:
     try:
         data = decode_json(text)
         return RotationProgress(**data) if isinstance(data, dict) else RotationProgress()
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return RotationProgress()

@@ -10,7 +10,6 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
-from typing import TypeVar
 
 from agentworld_core.manifests.resources import Validator, World
 from agentworld_core.planning.rollout import RESTARTED_AT
@@ -22,8 +21,6 @@ log = logging.getLogger(__name__)
 
 RESTART_REQUESTS = "agentworld.dev/restart-requests"
 """Annotation on the genesis ConfigMap: a JSON object with the last request of each resource, by ``Kind/name``."""
-
-_Resource = TypeVar("_Resource", World, Validator)
 
 
 def with_restart_requests(topology: Topology, genesis_config_map: Object | None) -> Topology:
@@ -52,7 +49,7 @@ def _parse(text: str) -> dict[str, str]:
         return {}
 
 
-def _with_request(resource: _Resource, recorded: dict[str, str]) -> _Resource:
+def _with_request[Resource: (World, Validator)](resource: Resource, recorded: dict[str, str]) -> Resource:
     if _key(resource) not in recorded:
         return resource
     annotations = {RESTARTED_AT: recorded[_key(resource)], **resource.metadata.annotations}

@@ -311,7 +311,7 @@ def _newest_directory(objects: list[Object], world: World) -> Directory | None:
         data = data_of(config_map, "binaryData").get(DIRECTORY_FILE)
         data = data or base64.b64decode(annotation(config_map, names.ACTIVE_MEMBERS))
         return decode(Directory, data) if data else None
-    except (AgentWorldError, ValueError):
+    except AgentWorldError, ValueError:
         return None
 
 

@@ -315,4 +315,4 @@ def covers(live: Any, desired: Any, *, shared_lists: Collection[str] = (), field
         return False
     if field in shared_lists:
         return all(any(is_covered(live_item, desired_item) for live_item in live) for desired_item in desired)
-    return len(live) == len(desired) and all(map(is_covered, live, desired))
+    return len(live) == len(desired) and all(map(is_covered, live, desired, strict=True))

@@ -12,7 +12,6 @@ import dataclasses
 import logging
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import TypeVar
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
 from agentworld_client.bucket.owners import read_owners
@@ -44,7 +43,6 @@ from agentworld_util.text import listing
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RESTORE_TIMEOUT_SECONDS = 100.0
 """The timeout for finding a restore point. The search occupies a worker that other Worlds need."""
@@ -412,7 +410,7 @@ async def _read_height(store: ObjectStore, genesis_hash: str) -> int:
     return 0 if tip is None else tip.height
 
 
-async def _try_own_bucket(scope: WorldScope, read: Callable[[ObjectStore], Awaitable[T]]) -> T | None:
+async def _try_own_bucket[T](scope: WorldScope, read: Callable[[ObjectStore], Awaitable[T]]) -> T | None:
     bucket = scope.world.spec.storage.object_store
     if bucket is None or not bucket.has_credentials:
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control.proposals.serving import GatewayWait
@@ -25,7 +25,6 @@ from agentworld_operator.resources.status import conditions_of
 
 log = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 
 FOLLOW_UP_SECONDS = 1.0
 RETRY_SECONDS = 10.0
@@ -68,9 +67,9 @@ def parse_running_world(raw_world: Object | None, name: str) -> World | Blocked:
     return world
 
 
-async def run_on_ledger(
-    context: Context, step: Callable[..., Awaitable[_T]], *, world: World, access: LedgerAccess | None, subject: str
-) -> _T | Blocked:
+async def run_on_ledger[T](
+    context: Context, step: Callable[..., Awaitable[T]], *, world: World, access: LedgerAccess | None, subject: str
+) -> T | Blocked:
     """Call ``step`` with a client for a voting node and with ``signers``, or return why that has failed."""
     if access is None or access.world_uid != world.metadata.uid:
         return waiting_for_quorum(world)

@@ -269,7 +269,7 @@ def data_of(obj: Mapping[str, Any], field: str = "data") -> dict[str, bytes]:
     for key, value in (obj.get(field) or {}).items():
         try:
             result[key] = base64.b64decode(value, validate=True)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             continue
     return result
 

@@ -1,6 +1,6 @@
 module cometbft
 
-go 1.23.5
+go 1.27.0
 
 require github.com/cometbft/cometbft v1.0.1
 

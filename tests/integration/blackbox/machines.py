@@ -164,7 +164,7 @@ class Machine(NodeProcess):
             return None
         try:
             descriptors, memory = len(os.listdir(f"/proc/{self.pid}/fd")), self.memory_mb()
-        except (FileNotFoundError, ProcessLookupError):  # the process has just exited
+        except FileNotFoundError, ProcessLookupError:  # the process has just exited
             return None
         disk = self.used_bytes() / 2**20
         return Usage(node=self.name, at=time.monotonic(), memory=memory, disk=disk, descriptors=descriptors)

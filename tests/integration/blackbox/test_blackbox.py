@@ -94,7 +94,7 @@ def processes_about(marks: list[bytes]) -> list[int]:
         if entry.name.isdecimal() and int(entry.name) != os.getpid():
             try:
                 command = (entry / "cmdline").read_bytes()
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             if any(mark in command for mark in marks):
                 found.append(int(entry.name))

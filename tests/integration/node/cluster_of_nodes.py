@@ -100,7 +100,7 @@ class NodeProcess:
         try:
             async with self.client(patience=0, request_timeout=5) as client:
                 return await client.status()
-        except (GatewayUnreachable, GatewayError):
+        except GatewayUnreachable, GatewayError:
             return None
 
     async def height(self) -> int:

@@ -75,7 +75,7 @@ class ProtectedNode(NodeProcess):
         try:
             async with GatewayClient(self.internal_url, patience=0, credentials=credentials) as client:
                 return await client.status()
-        except (GatewayUnreachable, GatewayError):
+        except GatewayUnreachable, GatewayError:
             return None
 
     async def get(self, path: str, *, seconds: float = 5) -> tuple[int, str]:

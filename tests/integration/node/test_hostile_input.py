@@ -54,7 +54,7 @@ async def send_raw(port: int, data: bytes, *, half: bool = False) -> bytes:
         writer.write_eof()
         async with asyncio.timeout(5):
             return await reader.read()
-    except (OSError, TimeoutError):  # OSError: half-closing a socket that the node has reset fails with "not connected"
+    except OSError, TimeoutError:  # OSError: half-closing a socket that the node has reset fails with "not connected"
         return b""
     finally:
         writer.close()

@@ -34,9 +34,7 @@ def environment() -> dict[str, str]:
         pytest.skip("SQLite 3.34 is not installed; install micromamba, then run `make old-sqlite`")
     loaded = re.search(r"/\S+/libsqlite3\.so\S*", Path("/proc/self/maps").read_text())
     if loaded is None:
-        pytest.skip(
-            f"this Python has SQLite {sqlite3.sqlite_version} built in; run `make setup PYTHON=/usr/bin/python3`"
-        )
+        pytest.skip(f"this Python has SQLite {sqlite3.sqlite_version} built in; use a Python from conda-forge")
     # Python may link to sqlite3_serialize, which the old library does not have. The system's library supplies that.
     return os.environ | {"LD_PRELOAD": f"{LIBRARY} {loaded[0]}"}
 

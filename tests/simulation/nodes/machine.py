@@ -7,7 +7,7 @@ import dataclasses
 import shutil
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -25,7 +25,6 @@ from tests.unit.node.storage.faults import CrashDisk, PowerCut
 if TYPE_CHECKING:
     from tests.simulation.nodes.world import World
 
-T = TypeVar("T")
 STOP_SECONDS = 60.0
 SETTINGS = {"verification_workers": 2, "retain_snapshots": RETAINED_SNAPSHOTS}
 VALIDATOR_ROLES = ("validator", "sequencer", "storage", "gateway")
@@ -167,7 +166,7 @@ class Machine:
         if not done and process.alive and self.process is process:
             self.world.fail("STOP", f"{self.name} has not ended {STOP_SECONDS:g} s after it was told to stop")
 
-    async def ask(self, work: Callable[[SimulatedNode], Coroutine[Any, Any, T]], *, seconds: float) -> T:
+    async def ask[T](self, work: Callable[[SimulatedNode], Coroutine[Any, Any, T]], *, seconds: float) -> T:
         """Run ``work`` in the node's process and return its result.
 
         Raise NotAvailable if the node is down or does not respond in time. Exceptions from ``work`` propagate.

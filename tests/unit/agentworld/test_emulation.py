@@ -215,9 +215,8 @@ UNKNOWABLE = {
     "sorted({Sheep(1), Sheep(2)}, key=lambda sheep: chance(10**9))": "set of Sheep objects",
     "sorted([Sheep(1), Sheep(2)], key=id)": "memory address",
     "(-8) ** 0.3": "complex power",
+    "sorted({frozenset([1, 2]), frozenset([2, 3])})": "key=sorted",
 }
-if sys.version_info >= (3, 13):
-    UNKNOWABLE["sorted({frozenset([1, 2]), frozenset([2, 3])})"] = "key=sorted"
 
 
 @pytest.mark.parametrize("mode", ["fast", "native"])

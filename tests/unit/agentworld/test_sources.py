@@ -150,7 +150,7 @@ def test_data_directory_gives_the_same_world_as_an_archive(archive, tmp_path, te
 
 @pytest.mark.slow
 def test_the_library_can_be_imported_without_extras():
-    hide = "import sys; sys.modules.update(dict.fromkeys(['backports', 'obstore', 'rich', 'typer', 'wasmtime']))"
+    hide = "import sys; sys.modules.update(dict.fromkeys(['obstore', 'rich', 'typer', 'wasmtime']))"
     subprocess.run([sys.executable, "-c", f"{hide}; import agentworld.debugging, agentworld.world"], check=True)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import importlib
 import sys
 import threading
@@ -14,11 +13,7 @@ import pytest
 import agentworld
 from agentworld import modules
 from agentworld.native import NativeScript, running
-from agentworld.parameters import Typed
 from agentworld.testing import call
-from agentworld.values import alone
-from agentworld.world import World
-from agentworld_client.errors import ActionNotTaken
 
 INN = """from agentworld import on
 
@@ -38,24 +33,6 @@ def inn(tmp_path, monkeypatch):
     monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield tmp_path / "inn.py"
     sys.modules.pop("inn", None)
-
-
-@pytest.mark.slow
-def test_python_source_is_parsed_by_one_thread_at_a_time(inn, monkeypatch):
-    """CPython 3.11 raises SystemError, rarely, when two threads are inside ast.parse."""
-    parse, locked = ast.parse, []
-
-    def record(*arguments, **options):
-        locked.append(alone._is_owned())
-        return parse(*arguments, **options)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(ast, "parse", record)
-        world = World([inn], native=True, FEE=2).fork("dear", FEE=Typed("3"))
-        with pytest.raises(ActionNotTaken):
-            world.agent("ada").act("inn.stay", nights=0)
-        assert call(importlib.import_module("inn").stay, {}, {"nights": 1}, FEE=4).result == 4
-    assert set(locked) == {True}
 
 
 def test_native_rules_leave_the_imports_of_other_threads_alone(tmp_path, monkeypatch):

@@ -50,7 +50,8 @@ def test_every_address_of_a_list_is_redacted() -> None:
 )
 def test_a_usage_error_hides_the_secret_of_a_misplaced_address(words) -> None:
     result = CliRunner().invoke(app, words)
-    assert (result.exit_code, "127.0.0.1:1" in result.stderr) == (2, True)
+    assert result.exit_code == 2
+    assert ("'--to'" if "--to" in words else "127.0.0.1:1") in result.stderr  # a bad number is not quoted
     assert "SECRET" not in result.stderr
 
 

@@ -261,7 +261,7 @@ def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_
 
 
 def signed(**claims):
-    return jwt.encode(claims, "k" * 32)
+    return jwt.encode(claims, jwt.Key.from_secret("k" * 32))
 
 
 def rejected():

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-import pytest
+from lupa.lua51 import LuaRuntime
 
 ARGOCD = Path(__file__).parents[3] / "examples" / "argocd"
 SCRIPT = (ARGOCD / "health.lua").read_text(encoding="utf-8")
@@ -12,8 +12,7 @@ ARGO_HEALTH = {"Current": "Healthy", "InProgress": "Progressing", "Failed": "Deg
 
 def argo_health(resource: dict[str, Any]) -> dict[str, str]:
     """Run the health check with no globals but the resource and ``ipairs``."""
-    reason = "needs lupa, which has no build for this Python version; run `make test PYTHON=python3.14`"
-    lua = pytest.importorskip("lupa.lua51", reason=reason).LuaRuntime()
+    lua = LuaRuntime()
     run = lua.eval("function(script, obj) return setfenv(assert(loadstring(script)), {obj=obj, ipairs=ipairs})() end")
     return dict(run(SCRIPT, lua.table_from(resource, recursive=True)))
 

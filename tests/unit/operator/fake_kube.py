@@ -64,7 +64,7 @@ class FakeKube:
         """A queue for each open watch, which wakes it."""
         self._history: list[tuple[int, str, Object]] = []
 
-    def __deepcopy__(self, _memo: object) -> "FakeKube":
+    def __deepcopy__(self, _memo: object) -> FakeKube:
         twin = copy.copy(self)
         twin.objects, twin._applied, twin.writes, twin.forbidden = _read(
             (self.objects, self._applied, self.writes, self.forbidden)
@@ -245,7 +245,7 @@ class FakeKube:
         self._announce(event, obj)
         return obj
 
-    def _writing(self, verb: str, kind: str, name: str, *, creates: bool = False) -> "_Write":
+    def _writing(self, verb: str, kind: str, name: str, *, creates: bool = False) -> _Write:
         operation = "create" if creates else {"apply": "update", "patch": "update"}.get(verb, verb)
         return _Write(self, f"{verb} {kind} {name}", refusal=self.admit(operation, kind, name))
 

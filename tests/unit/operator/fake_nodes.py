@@ -97,7 +97,7 @@ COMMANDS = ("publish_directory", "publish_revocation", "transfer_writer", "comma
 class Connection:
     """A fake client for one node, which forwards each request to ``FakeNodes`` with the node's address."""
 
-    def __init__(self, nodes: "FakeNodes", address: str, credentials: Credentials | None):
+    def __init__(self, nodes: FakeNodes, address: str, credentials: Credentials | None):
         self._nodes = nodes
         self._address = address
         self._credentials = credentials

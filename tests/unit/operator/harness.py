@@ -50,7 +50,7 @@ class Harness:
         self.kube.remove("Secret", f"{self.name}.manifests")
         self.restart()
 
-    def copy(self) -> "Harness":
+    def copy(self) -> Harness:
         """Return an independent copy of the cluster with a newly started operator."""
         twin = Harness(self.name)
         twin.kube, twin.nodes = copy.deepcopy((self.kube, self.nodes))

@@ -25,7 +25,7 @@ class RolloutRecorder:
         self.fewest = len(NAMES)
         self.begun = len(harness.nodes.restarts)
 
-    async def settle(self, passes: int = 0) -> "RolloutRecorder":
+    async def settle(self, passes: int = 0) -> RolloutRecorder:
         """Reconcile until the world has converged, or exactly ``passes`` times if that is not 0."""
         step, nodes = self.harness.nodes.step, self.harness.nodes
 

@@ -296,6 +296,7 @@ ERRORS = {
     "import pkg.colors": 'File "pkg/colors.py", line 2: rules cannot import enum',
     "def f(): from plain import Hint": "plain has no Hint; define it in plain.py, outside `if TYPE_CHECKING:`",
     "if t.TYPE_CHECKING: from pkg import A\ndef f(): t.cast(A, 1)": "line 3: A is not defined; move it out of",
+    "greeting = t'{1}'": "line 2: rules cannot use t-strings; use an f-string",
     "type Size = int": "line 2: rules cannot use type; write NAME = ...",
     "def first[T](items: list[T]): ...": "line 2: rules cannot use type parameters; write T = TypeVar",
     "class Book(t.Mapping[str, int]): ...": "line 2: rules cannot inherit from Mapping; inherit from dict",

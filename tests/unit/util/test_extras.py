@@ -32,7 +32,8 @@ def test_an_extra_is_installed_from_a_checkout_and_not_from_an_index() -> None:
 def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(monkeypatch: pytest.MonkeyPatch) -> None:
     assert libp2p_notice() == ""
     monkeypatch.setattr("agentworld_util.extras.find_spec", lambda name: None if name == "libp2p" else name)
-    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
-    _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
+    _, *imported = project["project"]["optional-dependencies"]["libp2p"]
+    (itself,) = project["dependency-groups"]["libp2p"]
     command = shlex.split(libp2p_notice().partition(": ")[2])
     assert command == [PYTHON, "-m", "ensurepip", *INSTALL, *imported, *INSTALL, "--no-deps", itself]

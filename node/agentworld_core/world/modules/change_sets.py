@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import field, fields, replace
-from typing import TypeVar
 
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
@@ -101,9 +100,6 @@ class Withdrawal:
 
     module_id: str
     reason: str
-
-
-_T = TypeVar("_T", Registration, Activation, Withdrawal)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -205,7 +201,9 @@ def _parse_new_version(value: Value) -> int | None:
     return None if value is None else expect_int(value, "changes.new_version", minimum=1, maximum=2**63 - 1)
 
 
-def _parse_list(name: str, lists: dict[str, list[Value]], parse_item: Callable[[Value, str], _T]) -> tuple[_T, ...]:
+def _parse_list[T: (Registration, Activation, Withdrawal)](
+    name: str, lists: dict[str, list[Value]], parse_item: Callable[[Value, str], T]
+) -> tuple[T, ...]:
     """Parse one list of a change set and sort it by module id. Raises InvalidField if a module occurs twice."""
     items = [parse_item(value, f"changes.{name}[{index}]") for index, value in enumerate(lists[name])]
     ids = [item.module_id for item in items]

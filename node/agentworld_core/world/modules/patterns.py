@@ -5,12 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 
-class KindIndex(Generic[_T]):
+class KindIndex[T]:
     """Values indexed by kind patterns: ``lake.fish``, ``lake.*`` or ``*``.
 
     A lookup costs one dictionary access for each distinct prefix length, however many patterns there are.
@@ -18,15 +15,15 @@ class KindIndex(Generic[_T]):
 
     __slots__ = ("_by_kind", "_by_prefix", "_prefix_lengths")
 
-    def __init__(self, entries: Iterable[tuple[str, _T]]):
-        self._by_kind: dict[str, list[_T]] = {}
-        self._by_prefix: dict[str, list[_T]] = {}
+    def __init__(self, entries: Iterable[tuple[str, T]]):
+        self._by_kind: dict[str, list[T]] = {}
+        self._by_prefix: dict[str, list[T]] = {}
         for pattern, value in entries:
             index = self._by_prefix if pattern.endswith("*") else self._by_kind
             index.setdefault(pattern.removesuffix("*"), []).append(value)
         self._prefix_lengths = sorted({len(prefix) for prefix in self._by_prefix})
 
-    def find(self, kind: str, *, include_catch_all: bool = True) -> list[_T]:
+    def find(self, kind: str, *, include_catch_all: bool = True) -> list[T]:
         """Return the value of each pattern that matches a kind; the catch-all is the pattern ``*``."""
         values = [*self._by_kind.get(kind, ())]
         for length in self._prefix_lengths:

@@ -72,7 +72,7 @@ def has_unchecked_recipients(code: bytes) -> bool:
     try:
         description = json.loads(custom_section(code, DESCRIPTION))
         return "private_rows" not in description and may_name_recipients(description)
-    except (InvalidModule, ValueError, KeyError):  # the earliest builds do not describe their events
+    except InvalidModule, ValueError, KeyError:  # the earliest builds do not describe their events
         return True
 
 

@@ -159,7 +159,7 @@ class Signatures:
         """Return the JSON Schema of an annotation, or an empty schema if payloads do not support the type."""
         try:
             return self._type_schema(annotation)
-        except (ValueError, TypeError, SyntaxError, RecursionError):
+        except ValueError, TypeError, SyntaxError, RecursionError:
             return {}
 
     def _field_schema(self, field: ast.arg, default: ast.expr | None) -> dict[str, Any]:

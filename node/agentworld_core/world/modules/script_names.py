@@ -117,7 +117,7 @@ class Namespace:
         if key is not None and key not in self._namespaces:
             try:
                 tree = ast.parse(self._imports.get(key, b"").decode("utf-8-sig"))
-            except (SyntaxError, ValueError, RecursionError, MemoryError):
+            except SyntaxError, ValueError, RecursionError, MemoryError:
                 return None  # building or running the file reports this, with its name and the line
             self.add(key, tree)
         return None if key is None else self._namespaces[key]

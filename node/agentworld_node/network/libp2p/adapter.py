@@ -14,7 +14,7 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import trio
 from libp2p.abc import IMuxedConn, INetConn
@@ -50,8 +50,6 @@ _CLEANUP_INTERVAL_SECONDS = 2.0
 _DISCOVERY_TIMEOUT_SECONDS = 30.0
 # The idle time before a ping if the peer also has a TLS stream and no libp2p request is pending.
 _STANDBY_PING_AFTER_SECONDS = 60.0
-
-T = TypeVar("T")
 
 
 class Libp2pAdapter:
@@ -231,7 +229,7 @@ class Libp2pAdapter:
         session = self._session
         return session is not None and self.bridge.to_trio(function, session)
 
-    async def _run_in_session(self, operation: Callable[[Session], Awaitable[T]], default: T, seconds: float) -> T:
+    async def _run_in_session[T](self, operation: Callable[[Session], Awaitable[T]], default: T, seconds: float) -> T:
         """Run ``operation(session)`` in the trio thread and return its result.
 
         Return ``default`` if it fails, if it takes longer than ``seconds``, or if no session is running.

@@ -14,7 +14,7 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import trio
 from libp2p.abc import IHost, INetStream
@@ -46,7 +46,6 @@ _DIAL_TIMEOUT_SECONDS = 2.0
 _ACK_TIMEOUT_SECONDS = 2.0
 _MAX_EXTRA_CONNECTIONS = 8  # the connections that Kademlia may open in addition to the listed peers
 _MAX_PROVIDER_KEYS = 10_000
-T = TypeVar("T")
 
 
 class Kademlia:
@@ -148,7 +147,7 @@ class Kademlia:
             dict.fromkeys([*local_values, *(response for response in responses if isinstance(response, bytes))])
         )
 
-    async def _query_closest(self, key: bytes, query: Callable[[ID], Awaitable[T]]) -> list[T]:
+    async def _query_closest[T](self, key: bytes, query: Callable[[ID], Awaitable[T]]) -> list[T]:
         """Query the nodes closest to a multihash concurrently, and return the results that arrive in time."""
         results: list[T] = []
 

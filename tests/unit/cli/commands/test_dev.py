@@ -174,8 +174,8 @@ def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
     async def enact(**changed: Any) -> int:
         async with GatewayClient(f"http://127.0.0.1:{node.http_port}") as client:
             author, approver = [Agent(signer("gov"), world_id="aurora", actor_id=name) for name in ("dev", "second")]
-            for agent in (author, approver):
-                await ConnectedAgent(client, agent).register()
+            for member in (author, approver):
+                await ConnectedAgent(client, member).register()
             return await Governor(client, author).enact(
                 code, manifest_for(code, {**given, **changed}), approver=approver
             )

@@ -16,9 +16,8 @@ from typing import Any
 
 import jwt
 import pytest
-from click.testing import Result
 from syrupy.assertion import SnapshotAssertion
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from agentworld_cli import revoking
 from agentworld_cli.app import FAILED, NO_ANSWER

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.engine import ConsensusEngine
@@ -41,7 +40,6 @@ from tests.unit.core.membership.worlds import WORLD, first_directory, signer
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 R = Round
 ZERO_ROUND = R(0, 0)
-E = TypeVar("E")
 
 
 def make_block(
@@ -206,6 +204,6 @@ class Bench:
         return replace(self, durable=durable, **changes)  # type: ignore[arg-type]
 
 
-def only(effects: list[Effect], kind: type[E]) -> list[E]:
+def only[E](effects: list[Effect], kind: type[E]) -> list[E]:
     """Return the effects of the given type."""
     return [effect for effect in effects if isinstance(effect, kind)]

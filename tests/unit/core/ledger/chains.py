@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.ledger.block import ChainState, Execution, HeaderInput, block_hash_of, execute
@@ -40,7 +39,6 @@ PARAMETERS = Parameters(
     leaseless=False,
     rules=MAX_PROTOCOL_VERSION,
 )
-_T = TypeVar("_T", ActionBatch, WorldBlock)
 VOTERS = ("a", "b", "c", "d")
 
 
@@ -80,7 +78,7 @@ def make_batch(
     return resign(batch, proposer)
 
 
-def resign(document: _T, name: str) -> _T:
+def resign[T: (ActionBatch, WorldBlock)](document: T, name: str) -> T:
     """Return the block or batch signed again, with the test key of ``name``."""
     return sign(document, signer(name))
 

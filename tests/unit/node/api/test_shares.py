@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import socket
+import threading
 from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -392,7 +394,13 @@ class TestStateOfAgents:
     async def test_later_requests_cannot_overtake_the_count_of_a_few_changes(self, count: int, waits: bool) -> None:
         tree = Tree.empty().update({MailRecord.key("ada", n): MailRecord("eve", 0, 1).encode() for n in range(count)})
         holdings, others = state_room.Holdings(), []
-        asyncio.get_running_loop().call_soon(others.append, "ran")
+        loop = asyncio.get_running_loop()
+        loop.call_soon(others.append, "ran")
+        # A task does not yield for a thread that has already finished, so the only thread is kept busy at first.
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        is_free = threading.Event()
+        loop.run_in_executor(None, is_free.wait, 60)
+        loop.call_soon(is_free.set)
         await holdings.update(lambda: tree)
         assert (bool(others), holdings.sizes[state_room.Data.MAIL, "eve"]) == (waits, state_size(tree))
 

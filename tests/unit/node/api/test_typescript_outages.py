@@ -165,7 +165,9 @@ assert.equal(requests, 5);
 async def test_share_link_gets_the_token_of_the_environment_only_if_it_names_its_audience(tmp_path: Path) -> None:
     plain = f"http://127.0.0.1:1/invite/secret.{'A' * 43}"
     link = add_audiences(plain, ["zürich", "town"])
-    one, several, other, none = (jwt.encode({"aud": aud}, "k" * 32) for aud in ("zürich", [1, "town"], "bank", None))
+    one, several, other, none = (
+        jwt.encode({"aud": aud}, jwt.Key.from_secret("k" * 32)) for aud in ("zürich", [1, "town"], "bank", None)
+    )
     cases = [(link, one, True), (link, several, True), (plain, one, False)]
     cases += [(link, token, False) for token in (other, none, "opaque")]
     program = f"""

@@ -27,7 +27,7 @@ from tests.unit.node.consensus.test_compact_proposals import silent
 from tests.unit.node.material import agent
 from tests.waiting import eventually
 
-ACTIONS = tuple(map(agent("ada").act, ["object.create"] * 50, [{"data": bytes(3000)}] * 50))
+ACTIONS = tuple(map(agent("ada").act, ["object.create"] * 50, [{"data": bytes(3000)}] * 50, strict=True))
 ACTION_BYTES = len(encode(ACTIONS[0]))
 NAMES = ("me", "proposer", "other")
 
@@ -101,7 +101,7 @@ async def test_only_missing_actions_are_downloaded(
 
 @pytest.mark.parametrize(("count", "is_compact"), [(MANY_ACTIONS - 1, False), (MANY_ACTIONS, True)])
 async def test_a_small_proposal_is_compact_if_it_has_many_actions(members, count: int, is_compact: bool) -> None:
-    actions = tuple(map(agent("ada").act, ["agent.move"] * count, [{"to": [0, 0]}] * count))
+    actions = tuple(map(agent("ada").act, ["agent.move"] * count, [{"to": [0, 0]}] * count, strict=True))
     body = dataclasses.replace(BODY, batch=dataclasses.replace(BODY.batch, actions=actions))
     assert (members[0].exchange.create_offer(body, size=len(encode(body))) is not None) == is_compact
 

@@ -89,7 +89,7 @@ def test_power_cuts_lose_no_acknowledged_write(tmp_path: Path, chain: Chain, see
             known.check(ledger, chain)
             await live(ledger, chain, known, rng)
             await ledger.wait_until_idle()
-        except (PowerCut, AgentWorldError):
+        except PowerCut, AgentWorldError:
             assert disk.is_off
         return ledger
 

@@ -16,7 +16,7 @@ class Calls:
         self.counters = Counters()
         self.server = Server(limits=limits or Limits(), counters=self.counters)
 
-    def start(self, peer_id: str = "p", protocol: str = "/x", payload: bytes = b"") -> "asyncio.Future[Reply]":
+    def start(self, peer_id: str = "p", protocol: str = "/x", payload: bytes = b"") -> asyncio.Future[Reply]:
         future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         self.give_up = self.server.dispatch(peer_id, protocol, payload, reply=future.set_result)
         return future

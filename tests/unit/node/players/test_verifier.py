@@ -47,7 +47,7 @@ def encode_part(value):
 
 
 def sign_json(claims):
-    return jwt.api_jws.encode(json.dumps(claims).encode(), KEY.private_key, "ES256")
+    return jwt.api_jws.encode(json.dumps(claims).encode(), jwt.Key.load(KEY.private_key, "ES256"))
 
 
 def test_the_id_of_an_account_never_changes():

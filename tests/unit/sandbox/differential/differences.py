@@ -67,6 +67,18 @@ def _depends_on_version(result: Result) -> bool:
     )
 
 
+def _follows_newer_cpython(result: Result) -> bool:
+    """Return whether the fast mode has an outcome that CPython has changed since 3.11."""
+    if re.match(r"functools\.cached_property|bisect\.", result.code):
+        return result.fast in _WRONG_TYPE
+    if re.search(r"\.fromhex\(|\.replace\(.*count=|^map\(.*strict=|^math\.nextafter\(.*steps=", result.code):
+        return result.sandbox == "!TypeError"  # newer types and keywords
+    if re.search(r"\.issubset\(\((iter\(|\(letter)", result.code):
+        return result.fast.partition(" |")[0] == result.sandbox.partition(" |")[0]  # it reads less of an iterator
+    # A real operand is no longer converted to a complex number, which affects signed zeros and infinities.
+    return "complex" in result.code and bool(re.search(r"\b0\.0|\(0\)|False|inf|nan", result.code))
+
+
 def _has_huge_size(result: Result) -> bool:
     if result.sandbox == "!MemoryError":
         return len(result.cpython) > 2**23
@@ -87,7 +99,9 @@ DIFFERENCES = (
     Difference("Sets have another order"),
     Difference(
         "The keys or items of a dict",
-        _fails(r"\) ?[-&|^]=? \(\{.*(keys|items)\(\)\)|[-&|^]= \(\{|items\(\)\) & \(\[\[", "!TypeError"),
+        _fails(
+            r"\) ?[-&|^]=? \(\{.*(keys|items)\(\)\)|[-&|^]= \(\{|items\(\)\)( & |\.isdisjoint\()\(\[\[", "!TypeError"
+        ),
     ),
     Difference("`sum` compensates"),
     Difference("The last digits", lambda result: "complex" not in result.code and _has_other_digits(result)),
@@ -126,6 +140,8 @@ def explain(result: Result) -> str | None:
     if result.cpython != result.sandbox and difference is None:
         return "the sandbox differs from CPython"
     if result.fast in (result.sandbox, NOT_REPRODUCIBLE) or (difference and not difference.is_imitated):
+        return None
+    if result.cpython == result.sandbox and _follows_newer_cpython(result):
         return None
     in_fast_mode = find_difference(result._replace(cpython=result.fast))
     return None if in_fast_mode and not in_fast_mode.is_imitated else "the fast mode differs from the sandbox"

@@ -1,9 +1,10 @@
-"""Run generated cases in plain CPython, in the sandbox's interpreter and in the fast mode's emulation."""
+"""Run generated cases in CPython 3.11, in the sandbox's interpreter and in the fast mode's emulation."""
 
 from __future__ import annotations
 
 import ast
 import functools
+import re
 import warnings
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
@@ -15,6 +16,7 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.script_names import Namespace
 from agentworld_sandbox import scripts
+from tests.unit.sandbox.differential.reference import run_in_reference
 
 MODULES = ("bisect", "collections", "copy", "functools", "heapq", "itertools", "json", "math", "statistics")
 """The modules of the manual that have functions of values. ``dataclasses`` and ``typing`` work on classes."""
@@ -61,6 +63,8 @@ def run(state, action):
     return [outcome(*case).encode() for case in action.payload["cases"]]
 """
 _BATCH = 250
+_NEWER_MEMBERS = re.compile(r"\.(is_integer|batched|sumprod)\b")
+"""Rules have these members, but CPython 3.11 has not. Their reference is the Python that runs the tests."""
 
 
 class Case(NamedTuple):
@@ -89,11 +93,12 @@ def is_refused(source: str) -> bool:
 def run_cases(source: str, cases: Sequence[Case]) -> Iterator[Result]:
     """Run the cases of a script, which may use ``IMPORTS``, ``show`` and ``name_error``, in all three ways."""
     source = IMPORTS + _SHOW + source
-    plain: dict[str, Any] = {}
+    plain = iter(run_in_reference(source, [case.arguments for case in cases]))
+    newer: dict[str, Any] = {}
     fast: dict[str, Any] = {"__builtins__": create_builtins(lambda _: None), "__name__": "x"}
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        exec(source, plain)
+        exec(source, newer)
         exec(compile_script(source.encode(), "x.py"), fast)
         memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", (source + _RULE).encode(), None))
         for start in range(0, len(cases), _BATCH):
@@ -103,7 +108,10 @@ def run_cases(source: str, cases: Sequence[Case]) -> Iterator[Result]:
                     in_fast_mode = fast["outcome"](*case.arguments)
                 except NotReproducible:
                     in_fast_mode = NOT_REPRODUCIBLE
-                yield Result(case.code, plain["outcome"](*case.arguments), in_sandbox, in_fast_mode)
+                in_cpython = next(plain)
+                if _NEWER_MEMBERS.search(case.code):
+                    in_cpython = newer["outcome"](*case.arguments)
+                yield Result(case.code, in_cpython, in_sandbox, in_fast_mode)
 
 
 def _run_in_sandbox(memory: bytes, cases: Sequence[Case]) -> list[str]:

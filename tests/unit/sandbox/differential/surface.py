@@ -88,7 +88,7 @@ _NOT_ABOUT_VALUES = frozenset({
 })  # fmt: skip
 _TAKES_SIZE = re.compile(
     r"\*|<<|\b(center|ljust|rjust|zfill|expandtabs|to_bytes|bytes|bytearray|pow|round|factorial|comb|perm|tee|product"
-    r"|fmean|prod|quantiles|dumps|islice|permutations|combinations\w*|format)\(|f'"
+    r"|batched|sumprod|fmean|prod|quantiles|dumps|islice|permutations|combinations\w*|format)\(|f'"
 )
 """Operations whose work grows with an integer. They get no large one, and the combinatorial ones only tiny ones."""
 _COMBINATORIAL = re.compile(r"product|permutations|combinations")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import runpy
-import sys
 
 import pytest
 
@@ -13,12 +12,10 @@ from tests.readme import ROOT
 from tests.unit.sandbox.differential import loops
 from tests.unit.sandbox.differential.differences import DIFFERENCES, explain
 from tests.unit.sandbox.differential.engines import Case, Result, is_refused, run_cases
+from tests.unit.sandbox.differential.reference import run_in_reference
 from tests.unit.sandbox.differential.search import search_seed
 
-with_reference = pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the reference is CPython 3.11")
 
-
-@with_reference
 @pytest.mark.slow
 @pytest.mark.parametrize("first_seed", seeds("RULE_SEEDS", 8, some=1))
 def test_generated_cases_have_no_unlisted_difference(first_seed):
@@ -55,7 +52,6 @@ def test_the_list_does_not_excuse_a_fault(result):
     assert explain(result)
 
 
-@with_reference
 @pytest.mark.slow
 def test_the_loops_reach_both_errors_and_complete_visits():
     outcomes = {result.sandbox.partition(" |")[0] for result in loops.generate(0, 500)}
@@ -227,7 +223,6 @@ WRITTEN_CASES = [
 ]
 
 
-@with_reference
 @pytest.mark.slow
 def test_classes_and_rare_calls_have_the_outcome_of_cpython():
     source = f"{CLASSES}CASES = [{', '.join(f'lambda: ({case})' for case in WRITTEN_CASES)}]\n"
@@ -252,7 +247,6 @@ def outcome(size, spread, streak, reverse):
 """
 
 
-@with_reference
 @pytest.mark.slow
 def test_a_sort_compares_the_same_pairs_as_in_cpython():
     settings = itertools.product((2, 7, 63, 64, 129, 300, 700), (5, 1000), (1, 20, 200), (False, True))
@@ -260,14 +254,17 @@ def test_a_sort_compares_the_same_pairs_as_in_cpython():
     assert [result.code for result in results if result.cpython != result.sandbox] == []
 
 
-@with_reference
 def test_the_table_of_digits_is_that_of_cpython():
     table = runpy.run_path(str(ROOT / "node/agentworld_sandbox/library/_unicode_digits.py"))
     bounds = [ord(letter) for name in ("_ZEROS", "_OTHER_DIGITS", "_OTHER_NUMERALS") for letter in table[name]]
-    letters = {*filter(str.isnumeric, map(chr, range(0x30000)))}
-    for letter in letters | {chr(bound + offset) for bound in bounds for offset in (-1, 0, 10)}:
-        found = [table[name](letter) for name in ("is_decimal", "is_digit", "is_numeric")]
-        assert found == [letter.isdecimal(), letter.isdigit(), letter.isnumeric()], hex(ord(letter))
+    source = """
+def outcome(others):
+    letters = {*filter(str.isnumeric, map(chr, range(0x30000))), *others}
+    return {letter: [letter.isdecimal(), letter.isdigit(), letter.isnumeric()] for letter in letters}
+"""
+    (expected,) = run_in_reference(source, [[{chr(bound + offset) for bound in bounds for offset in (-1, 0, 10)}]])
+    for letter, flags in expected.items():
+        assert [table[name](letter) for name in ("is_decimal", "is_digit", "is_numeric")] == flags, hex(ord(letter))
 
 
 @pytest.mark.parametrize("code", ["x is 'buy'", "1000 is not x", "x is -6", "x is 0.0", "0 < x is b''"])
