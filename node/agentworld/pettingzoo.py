@@ -181,4 +181,5 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
 def _as_player_sees(receipt: Receipt) -> Receipt:
     """Return a receipt without the fields that could reveal other agents' secrets. Hidden numbers become 0."""
     fields = {field.name: getattr(receipt, field.name) for field in dataclasses.fields(Receipt)}
-    return Receipt(**dict.fromkeys(fields, 0) | visible_receipt(fields))
+    visible: dict[str, Any] = dict.fromkeys(fields, 0) | visible_receipt(fields)
+    return Receipt(**visible)

@@ -31,8 +31,10 @@ def about_backup_of(status: NodeStatus, revision: str) -> NodeStatus:
     if is_same_backup(status.settings_revision, revision):
         return status
     # The blocks that a restored node still needs are in the bucket of the restore, which the spec does not change.
-    needed = {"bucket_needed_blocks": status.bucket_needed_blocks, "bucket_needed_ms": status.bucket_needed_ms}
-    return dataclasses.replace(status, **_NO_BACKUP | needed)
+    cleared = dataclasses.replace(status, **_NO_BACKUP)
+    return dataclasses.replace(
+        cleared, bucket_needed_blocks=status.bucket_needed_blocks, bucket_needed_ms=status.bucket_needed_ms
+    )
 
 
 @dataclass(frozen=True, kw_only=True)

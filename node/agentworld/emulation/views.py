@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, NoReturn
 
 from agentworld import _SetView
@@ -25,7 +25,7 @@ class _View:
     def __init__(self, view: Any):
         self._view = view
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Any:
         return iter(self._view)
 
     def __reversed__(self) -> Any:

@@ -141,7 +141,8 @@ class _Game:
         seat.results = [result for result, _ in done]
         seat.complaint = describe_lost_turn(reply.failure, reply.error)
         self._histories[agent].append({"role": "assistant", "content": reply.text})
-        note = answer.request | answer.model_settings | reply.note | {"model": answer.model, "round": answer.round}
+        note = answer.request | answer.model_settings | reply.note
+        note.update(model=answer.model, round=answer.round)
         with ignoring_environment():
             self._server.note(agent, **note)
         calls = [

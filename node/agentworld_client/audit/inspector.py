@@ -166,11 +166,11 @@ class Inspector:
         if events_from is not None:
             if events_from > state_height:
                 raise InvalidField(f"must be at most the height, {state_height}", field="from", value=events_from)
-            result["events"] = []
+            result["events"] = events = list[Any]()
             chain = await chain_at(self._source, self._genesis, max(events_from - 1, 0))
             async for step in walk(self._source, chain, state_height):
                 outcomes = [{"id": item.action_id, "actor": item.actor_id} for item in step.bundle.batch.actions]
-                result["events"] += visible_events({"outcomes": outcomes, "events": document(step.events)}, agent_id)
+                events += visible_events({"outcomes": outcomes, "events": document(step.events)}, agent_id)
         return result
 
     async def entries(
