@@ -57,10 +57,13 @@ def _main(name: str) -> None:
             return
     from agentworld_cli.app import main as run
     from agentworld_cli.error_handler import guarded
+    from agentworld_cli.release import checked_version, checks_data_format, print_version
     from agentworld_cli.stored_help import find_help
 
     if (help_text := find_help(name, sys.argv[1:])) is not None:
         guarded(lambda: sys.stdout.write(f"{help_text}\n"))
+    elif name == "agentworld" and sys.argv[1:] in (["version"], ["--version"]) and not checks_data_format():
+        guarded(lambda: print_version(checked_version()))  # the parser of arguments is slow to import
     elif name == "agentworld":
         run()
     else:

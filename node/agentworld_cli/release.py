@@ -26,6 +26,11 @@ def checked_version() -> str:
     return metadata.version("agent-world")
 
 
+def checks_data_format() -> bool:
+    """Return whether the environment asks for a check, which may fail."""
+    return REQUIRED_FORMAT_VARIABLE in os.environ
+
+
 def print_version(number: str) -> None:
     """Print the program name and the version number."""
     print_line(f"agentworld {number}")

@@ -46,11 +46,9 @@ def _create_wolf_sheep(form: str, seed: int) -> Simulation:
 
 def _create_mesa_wolf_sheep(seed: int) -> Simulation:
     from mesa.examples.advanced.wolf_sheep.agents import Sheep, Wolf
-    from mesa.examples.advanced.wolf_sheep.model import WolfSheep
-    from mesa.experimental.devs import ABMSimulator
+    from mesa.examples.advanced.wolf_sheep.model import WolfSheep, WolfSheepScenario
 
-    simulator = ABMSimulator()  # it lets the grass grow again
-    model = WolfSheep(
+    scenario = WolfSheepScenario(
         width=25,
         height=25,
         initial_sheep=60,
@@ -60,12 +58,12 @@ def _create_mesa_wolf_sheep(seed: int) -> Simulation:
         sheep_gain_from_food=5,
         wolf_gain_from_food=13,
         grass_regrowth_time=20,
-        seed=seed,
-        simulator=simulator,
+        rng=seed,
     )
+    model = WolfSheep(scenario)
     _stop_collecting(model)
     by_type = model.agents_by_type
-    return _with_mean_population(lambda: simulator.run_for(1), lambda: len(by_type[Sheep]) + len(by_type[Wolf]))
+    return _with_mean_population(lambda: model.run_for(1), lambda: len(by_type[Sheep]) + len(by_type[Wolf]))
 
 
 def _with_mean_population(step: Callable[[], object], count_agents: Callable[[], int]) -> Simulation:
@@ -91,7 +89,7 @@ def _create_virus(seed: int) -> Simulation:
 def _create_mesa_virus(seed: int) -> Simulation:
     from mesa.examples.basic.virus_on_network.model import VirusOnNetwork, number_resistant
 
-    model = VirusOnNetwork(num_nodes=NODES, initial_outbreak_size=OUTBREAK, seed=seed)
+    model = VirusOnNetwork(num_nodes=NODES, initial_outbreak_size=OUTBREAK, rng=seed)
     _stop_collecting(model)
     return Simulation(model.step, lambda: NODES, lambda: number_resistant(model))
 
@@ -135,7 +133,7 @@ def _create_sugarscape(seed: int) -> Simulation:
     """Start with the landscape and the traders that Mesa creates for this seed."""
     from mesa.examples.advanced.sugarscape_g1mt.model import SugarscapeG1mt
 
-    model = SugarscapeG1mt(seed=seed)
+    model = SugarscapeG1mt(rng=seed)
     keys = {cell: str(cell.coordinate[0] * model.height + cell.coordinate[1]) for cell in model.grid.all_cells}
     cells = {
         key: {"sugar": cell.sugar, "spice": cell.spice, "max_sugar": cell.sugar, "max_spice": cell.spice}
@@ -163,7 +161,7 @@ def _create_sugarscape(seed: int) -> Simulation:
 def _create_mesa_sugarscape(seed: int) -> Simulation:
     from mesa.examples.advanced.sugarscape_g1mt.model import SugarscapeG1mt
 
-    model = SugarscapeG1mt(seed=seed)
+    model = SugarscapeG1mt(rng=seed)
     _stop_collecting(model)
     model.datacollector._agent_records = defaultdict(list)  # the model's step reads the records of that step
     return _with_total_trades(model.step, lambda: model.agents.get("prices"))

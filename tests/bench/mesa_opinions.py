@@ -33,7 +33,7 @@ class Person(mesa.Agent):
 
 class Society(mesa.Model):
     def __init__(self, graph: nx.Graph, seed: int):
-        super().__init__(seed=seed)
+        super().__init__(rng=seed)
         people = {node: Person(self, opinion) for node, opinion in graph.nodes(data="opinion")}
         for node, person in people.items():
             person.neighbors = [people[other] for other in graph[node]]

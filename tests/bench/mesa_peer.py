@@ -63,12 +63,12 @@ def compare_with_mesa(work_dir: Path, quick: bool) -> list[Result]:
 
 def _compare_boltzmann(form: str, agents: int, quick: bool) -> Result:
     """Step both models in turn. The order alternates, so that a drift of the machine favors neither."""
-    from mesa.examples.basic.boltzmann_wealth_model.model import BoltzmannWealth  # slow, and no other subject needs it
+    from mesa.examples.basic.boltzmann_wealth_model.model import BoltzmannScenario, BoltzmannWealth  # slow to import
 
     pairs, steps = (2, 1) if quick else (PAIRS, AGENT_STEPS_PER_RUN // agents)
     side = round(agents**0.5)
     ours = BOLTZMANN[form](agents, side, seed=1, **FAST)
-    theirs = BoltzmannWealth(agents, side, side, seed=1)
+    theirs = BoltzmannWealth(BoltzmannScenario(n=agents, width=side, height=side, rng=1))
 
     def step_mesa() -> None:
         theirs.agents.shuffle_do("step")  # the model's own step without its data collection
@@ -84,7 +84,7 @@ def _compare_boltzmann(form: str, agents: int, quick: bool) -> Result:
 
     wealth = ours.wealth()
     assert len(wealth) == sum(wealth) == agents, "the number of agents or of coins has changed"
-    difference = abs(BOLTZMANN["gini"](wealth) - theirs.compute_gini())
+    difference = abs(BOLTZMANN["gini"](wealth) - theirs.gini)
     assert difference < MAX_GINI_DIFFERENCE, f"the Gini coefficients of the two models differ by {difference:.3f}"
     name, goal = FORMS[form]
     return Result(

@@ -41,7 +41,7 @@ from agentworld_node.backup.uploader import BucketUploader
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.util.aio import start_shared_task
+from agentworld_node.util.aio import await_shared, start_shared_task
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +80,7 @@ class _ResumableReads[T]:
     async def run(self, key: Hashable, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
         task = self._abandoned.pop(key, None) or start_shared_task(read(), name="read-pruned")
         try:
-            return await asyncio.shield(task)
+            return await await_shared(task)
         except asyncio.CancelledError:
             if key in self._abandoned or len(self._abandoned) >= MAX_CONCURRENT_READS:
                 task.cancel()

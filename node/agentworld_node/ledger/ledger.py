@@ -100,7 +100,7 @@ from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import SignedMessage
 from agentworld_node.storage.world_file import FIRST, BlobEntry, BlockRow, DirectoryRow
-from agentworld_node.util.aio import start_shared_task
+from agentworld_node.util.aio import await_shared, start_shared_task
 from agentworld_util.clock import unix_ms
 from agentworld_util.os_errors import exhaustion_error
 
@@ -746,7 +746,7 @@ class Ledger:
         A commit that has started is completed even if the caller is canceled.
         """
         await self.persistence.wait_for_room()
-        return await asyncio.shield(start_shared_task(self._apply(bundle, execution), name="commit"))
+        return await await_shared(start_shared_task(self._apply(bundle, execution), name="commit"))
 
     async def store_blobs(self, items: Iterable[bytes]) -> None:
         """Store blobs that were fetched from other nodes, without syncing.
@@ -765,7 +765,7 @@ class Ledger:
         snapshot if a peer still has that. Raises BlobNotFound if the events or receipts are missing.
         """
         await self.persistence.wait_for_room()
-        await asyncio.shield(start_shared_task(self._add(bundle, links), name="commit"))
+        await await_shared(start_shared_task(self._add(bundle, links), name="commit"))
 
     async def _add(self, bundle: BlockBundle, links: ChainLinks) -> None:
         block = bundle.block
@@ -797,7 +797,7 @@ class Ledger:
         missing.
         """
         await self.persistence.wait_for_room()
-        return await asyncio.shield(start_shared_task(self._begin_at(chain, bundle), name="begin-at-snapshot"))
+        return await await_shared(start_shared_task(self._begin_at(chain, bundle), name="begin-at-snapshot"))
 
     async def _begin_at(self, chain: ChainState, bundle: BlockBundle) -> bool:
         block, world = bundle.block, self._world

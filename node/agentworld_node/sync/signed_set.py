@@ -43,7 +43,7 @@ from agentworld_core.set_reconciliation import (
 )
 from agentworld_node.metrics import Metrics
 from agentworld_node.network.interface import Network
-from agentworld_node.util.aio import Spawner, sleep_aligned, start_shared_task
+from agentworld_node.util.aio import Spawner, await_shared, sleep_aligned, start_shared_task
 from agentworld_util.clock import monotonic_ms
 
 log = logging.getLogger(__name__)
@@ -208,7 +208,7 @@ class SignedSetExchange[Item]:
                 item,
                 start_shared_task(self._add_and_publish(label, item), name=f"store-{self._items.gossip}"),
             )
-        await asyncio.shield(self._storing[label][1])
+        await await_shared(self._storing[label][1])
 
     async def publish(self, item: Item) -> None:
         """Gossip an item of the set to all peers."""
@@ -328,7 +328,7 @@ class SignedSetExchange[Item]:
         try:
             item = self._items.decode(payload)
             if storing := self._storing.get(self._items.label(item)):
-                await asyncio.shield(storing[1])  # another source delivered it; wait until it is durable
+                await await_shared(storing[1])  # another source delivered it; wait until it is durable
                 return None
             if not self._needs(item):
                 return None

@@ -38,7 +38,7 @@ async def sleep_aligned(seconds: float) -> None:
 
 
 def start_shared_task[T](work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
-    """Start a task that callers await through ``asyncio.shield``, so that it finishes even if they are canceled.
+    """Start a task that callers await through ``await_shared``, so that it finishes even if they are canceled.
 
     Callers that are still waiting receive its result or exception. If none is left, asyncio's "exception was never
     retrieved" warning is suppressed, so ``work`` must record its own failures.
@@ -46,6 +46,13 @@ def start_shared_task[T](work: Coroutine[Any, Any, T], *, name: str) -> asyncio.
     task = asyncio.get_running_loop().create_task(work, name=name)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
     return task
+
+
+async def await_shared[T](task: asyncio.Future[T]) -> T:
+    """Return the result of a shared task. ``asyncio.shield`` would log its failure again if the caller is canceled."""
+    if not task.done():
+        await asyncio.wait([task])
+    return task.result()
 
 
 class Spawner:

@@ -27,11 +27,11 @@ COMPARED_STEPS = (1, 3, 10, STEPS)
 @pytest.fixture(scope="module")
 def mesa_runs():
     """The Gini coefficient after each step of Mesa's own example, for each seed."""
-    from mesa.examples.basic.boltzmann_wealth_model.model import BoltzmannWealth
+    from mesa.examples.basic.boltzmann_wealth_model.model import BoltzmannScenario, BoltzmannWealth
 
     runs = []
     for seed in SEEDS:
-        model = BoltzmannWealth(100, 10, 10, seed=seed)
+        model = BoltzmannWealth(BoltzmannScenario(n=100, width=10, height=10, rng=seed))
         for _ in range(STEPS):
             model.step()
         runs.append(model.datacollector.model_vars["Gini"][1:])

@@ -260,8 +260,8 @@ def test_input_with_too_many_containers_is_rejected_before_allocation(tiny, text
     try:
         with pytest.raises(MalformedEncoding) as caught:
             decode(messages.Actions, data)
-        assert str(caught.value) == text_snapshot
         assert tracemalloc.get_traced_memory()[1] < 2 * len(data)
+        assert str(caught.value) == text_snapshot
     finally:
         tracemalloc.stop()
 
