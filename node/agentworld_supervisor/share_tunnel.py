@@ -12,7 +12,8 @@ import socket
 from contextlib import suppress
 from typing import cast
 
-from agentworld_node.api.connections import PIECE_BYTES, TCP_NOTSENT_LOWAT, Connection
+from agentworld_node.api.connections import PIECE_BYTES, Connection
+from agentworld_node.util.tcp_options import TCP_NOTSENT_LOWAT
 
 PAUSED_READ_BYTES = 256 * 1024
 """The input that a connection with TLS still buffers after it was told to stop reading."""

@@ -23,6 +23,7 @@ import termios
 from collections.abc import Callable
 
 from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, MIN_FRAGMENT_BYTES
+from agentworld_node.util.tcp_options import TCP_NOTSENT_LOWAT, TCP_USER_TIMEOUT
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +51,7 @@ class PacedSocket:
         self._on_writable = on_writable
         self._poll = select.poll()
         self._poll.register(self._descriptor, select.POLLOUT)
-        self._options: dict[str, int] = {}
+        self._options: dict[int, int] = {}
         # The event loop refuses to watch the descriptor of a transport, so it gets a duplicate while the stream waits.
         self._watched: int | None = None
 
@@ -60,7 +61,7 @@ class PacedSocket:
             return 0
         rate = self._bytes_per_second()
         limit = 2 * default if rate is None else unsent_limit(rate)
-        self._set_option("TCP_NOTSENT_LOWAT", 2 * limit)  # Linux reports a socket as writable below half of this
+        self._set_option(TCP_NOTSENT_LOWAT, 2 * limit)  # Linux reports a socket as writable below half of this
         if not self._poll.poll(0) and self._wait_until_writable():
             return 0
         return min(max(limit // 2, MIN_FRAGMENT_BYTES), MAX_FRAGMENT_BYTES)
@@ -77,7 +78,7 @@ class PacedSocket:
     def set_silence_limit(self, seconds: float) -> None:
         """Have the kernel close the connection if the peer acknowledges nothing for this long."""
         if not self._is_closed():
-            self._set_option("TCP_USER_TIMEOUT", int(1000 * seconds))
+            self._set_option(TCP_USER_TIMEOUT, int(1000 * seconds))
 
     def close(self) -> None:
         """Stop waiting for the socket."""
@@ -101,12 +102,12 @@ class PacedSocket:
                     return float(segment_bytes * window_segments * 1_000_000 / round_trip_us)
         return None
 
-    def _set_option(self, name: str, value: int) -> None:
-        if self._options.get(name) != value:
-            self._options[name] = value
+    def _set_option(self, option: int | None, value: int) -> None:
+        if option is not None and self._options.get(option) != value:
+            self._options[option] = value
             # These options are only optimizations, and not every platform has them.
-            with contextlib.suppress(AttributeError, OSError):
-                self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            with contextlib.suppress(OSError):
+                self._socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def _wait_until_writable(self) -> bool:
         """Start waiting. Return False if that is impossible, which leaves the flow control to the transport."""

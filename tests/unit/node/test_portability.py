@@ -17,8 +17,9 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from agentworld_client.access.credentials import Endpoint
-from agentworld_node.api import connections, limits
+from agentworld_node.api import limits
 from agentworld_node.storage.filesystem import File, sync_tree
+from agentworld_node.util import tcp_options
 from agentworld_supervisor import interfaces
 from agentworld_supervisor.share_proxy import GUEST_SOURCE_ADDRESS, ShareProxy
 from agentworld_util.files import write_atomically
@@ -131,4 +132,4 @@ async def test_share_proxy_connects_from_a_loopback_address_that_the_system_has(
 def test_tcp_notsent_lowat_has_a_fallback_if_python_does_not_define_it(monkeypatch):
     expected = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
-    assert runpy.run_path(connections.__file__)["TCP_NOTSENT_LOWAT"] == expected
+    assert runpy.run_path(tcp_options.__file__)["TCP_NOTSENT_LOWAT"] == expected
