@@ -255,8 +255,9 @@ def start_time(pid: int) -> str | None:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return None
-    # A zombie has already exited; its parent just has not reaped it yet.
-    return None if fields[0] == "Z" else fields[19]
+    # A zombie has exited. Until its other threads have ended too, they hold its ports and locks.
+    state, threads = fields[0], fields[17]
+    return None if (state, threads) == ("Z", "1") else fields[19]
 
 
 def last_line(path: Path, *, since: int = 0, limit: int = 4096) -> str:

@@ -57,13 +57,13 @@ async def play(client: GatewayClient) -> int:
             gold += message.body["gold"]
     gold += (await client.module_state("shop"))["gold"] + (await client.value("agent/ada"))["position"][0]
     gold += sum(row["gold"] for row in (await client.rows("shop", "accounts")).values())
-    return gold
+    return int(gold)
 
 def simulate(world: World) -> int:
     gold: int = world.agent("ada").act("shop.trade", account=Account(gold=1)).results["shop"]
     gold += world.module_state("shop")["gold"] + world.rows("shop", "accounts")["ada"]["gold"]
     gold += world.value("agent/ada")["position"][0] + world.view("ada")["gold"] + call(trade, {}).result
-    return gold
+    return int(gold)
 """
 
 

@@ -19,6 +19,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_supervisor import processes
 from agentworld_supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
 from tests import waiting
+from tests.prerequisites import needs_linux
 
 pytestmark = pytest.mark.real_time
 
@@ -120,3 +121,19 @@ def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypat
 
     assert path.read_bytes() == b"third\n"
     assert (tmp_path / "log.1").read_bytes() == b"first\nsecond\n"
+
+
+@pytest.mark.slow
+@needs_linux("the states of threads in /proc")
+def test_a_process_runs_until_its_last_thread_has_ended() -> None:
+    """After a kill, the first thread can be a zombie while another one still holds the ports and locks."""
+    code = "import ctypes, threading; threading.Thread(target=input).start(); ctypes.CDLL(None).pthread_exit(0)"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
+        try:
+            waiting.wait_until(
+                lambda: ") Z " in Path(f"/proc/{process.pid}/stat").read_text(), "the first thread has ended"
+            )
+            assert start_time(process.pid) is not None
+        finally:
+            process.kill()
+        waiting.wait_until(lambda: start_time(process.pid) is None, "the process counts as ended before it is reaped")
