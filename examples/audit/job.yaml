@@ -6,7 +6,11 @@ spec:
   completionMode: Indexed
   completions: 4
   parallelism: 4
-  backoffLimitPerIndex: 0  # the other parts continue after a failure
+  backoffLimitPerIndex: 6  # for exit code 3, which means that the gateway did not respond, and for a killed process
+  podFailurePolicy:
+    rules:
+      - {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}  # repeats an evicted part
+      - {action: FailIndex, onExitCodes: {containerName: audit, operator: In, values: [1, 2, 4]}}  # the others continue
   template:
     metadata:
       labels: {app.kubernetes.io/name: audit}
@@ -24,6 +28,8 @@ spec:
               exec agentworld verify --genesis-hash "$GENESIS" --output json
               --from $((JOB_COMPLETION_INDEX * HEIGHT / PARTS + 1))
               --to $(((JOB_COMPLETION_INDEX + 1) * HEIGHT / PARTS))
+              2>/tmp/termination-log
+          terminationMessagePath: /tmp/termination-log  # keeps warnings out of the log, which has only the result
           envFrom: [{configMapRef: {name: audit}}]
           env:
             - {name: PARTS, value: "4"}  # equal to `completions`

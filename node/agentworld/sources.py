@@ -20,7 +20,7 @@ from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.audit.latest import wait_for_blocks
 from agentworld_client.errors import GatewayError, VerificationFailed, is_address
-from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
@@ -114,7 +114,7 @@ async def open_source(
 ) -> AsyncIterator[WorldSource]:
     """Open a node's address, an archive or a data directory. Raises NotFound if ``place`` is none of these."""
     if _is_remote(place):
-        async with GatewayClient(place, token=token, ca_file=ca_file) as client:
+        async with GatewaySource(place, token=token, ca_file=ca_file) as client:
             yield client
     else:
         with _open_path(place) as source:

@@ -146,10 +146,11 @@ def test_the_command_does_the_work_of_a_killed_worker(data, tmp_path, chain) -> 
     assert b"--jobs" in errors
 
 
-def test_the_parts_of_the_example_job_add_up(data, chain) -> None:
+def test_the_parts_of_the_example_job_add_up(data, chain, tmp_path) -> None:
     job = yaml.safe_load((readme.ROOT / "examples/audit/job.yaml").read_text())["spec"]
     (container,) = job["template"]["spec"]["containers"]
     script = container["command"][-1].replace("agentworld verify", f"{' '.join(CLI)} verify {data}")
+    script = script.replace(f"2>{container['terminationMessagePath']}", f"2>{tmp_path}/messages")
     settings = os.environ | {item["name"]: item["value"] for item in container["env"] if "value" in item}
     settings |= {"GENESIS": chain.state.genesis_hash, "HEIGHT": str(HEIGHT)}
     parts = [

@@ -21,6 +21,7 @@ from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Output
 from agentworld_cli.output import print_pairs, value_text
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of
@@ -48,7 +49,7 @@ async def tail(
     output: OutputOption = Output.table,
 ) -> None:
     """Print the latest entries of a node's audit log, and then new entries as they are written."""
-    async with GatewayClient(gateway) as client:
+    async with GatewaySource(gateway) as client:
         _, last_sequence = await client.audit(limit=1)
         chain = AuditChain()
         after = max(0, last_sequence - count)
@@ -74,7 +75,7 @@ async def export(
 
     No file is written if the verification fails.
     """
-    async with GatewayClient(gateway) as client:
+    async with GatewaySource(gateway) as client:
         chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
         count = 0
         try:
@@ -125,7 +126,7 @@ async def verify(
             with _as_verification_failure(chain):
                 hashes.append(chain.verify_next(line)["hash"])
     else:
-        async with GatewayClient(gateway) as client:
+        async with GatewaySource(gateway) as client:
             chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
             hashes = [entry["hash"] async for entry in _fetch_entries(client, chain)]
     if not hashes:

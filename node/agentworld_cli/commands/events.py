@@ -24,7 +24,7 @@ from agentworld_cli.progress import progress_bar
 from agentworld_cli.sources import open_source
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.formats.pending_table import open_table
-from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.selection import build_filter
 from agentworld_client.source import WorldSource
@@ -94,7 +94,7 @@ async def events(
     if source or bucket or filename:
         opening = open_source(source or "", bucket=bucket, files=filename, region=region, genesis_hash=genesis_hash)
     else:
-        opening = GatewayClient(",".join(gateways))
+        opening = GatewaySource(",".join(gateways))
     with open_table() as pending:
         async with opening as world_source:
             if genesis_hash is not None:

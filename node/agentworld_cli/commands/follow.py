@@ -17,7 +17,7 @@ from agentworld_cli.output import console
 from agentworld_cli.sources import open_source
 from agentworld_client.events import actors_of
 from agentworld_client.formats.event_text import HIDDEN_KINDS
-from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.selection import build_filter
 from agentworld_util.clock import format_utc
@@ -70,7 +70,7 @@ async def follow(
     first_bound, last_bound = parse_range(start, to)
     wanted = build_filter(kinds or None, agent=agent, table=table, row=row, prefix="--")
     is_to_head = to is not None and last_bound is None
-    async with open_source(source) if source else GatewayClient(",".join(gateways)) as world_source:
+    async with open_source(source) if source else GatewaySource(",".join(gateways)) as world_source:
         reader = HistoryReader(world_source, key=key, agent=wanted.agent, bound_names=BOUND_NAMES, tell=print_note)
         printed = 0
         async for block in reader.follow(wanted, first_bound, last_bound, waits=not no_follow and not is_to_head):

@@ -13,7 +13,7 @@ from agentworld_cli.local_worlds import print_note
 from agentworld_cli.options import DEFAULT_GATEWAY, Gateway, OutputOption, SourceOption
 from agentworld_cli.output import print_error, print_rows
 from agentworld_cli.sources import open_source
-from agentworld_client.gateway import GatewayClient
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.mcp.transcript import check, find_transcripts, state_reader
 from agentworld_client.mcp.usage import count_outcomes
 from agentworld_core.errors import HashMismatch, InvalidField, Unsupported, WrongWorld
@@ -62,7 +62,7 @@ async def transcripts(
         return _show_turns(files[0], agent=agent, number=round_number)
     results: list[dict[str, Any]] = []
     files = [file for path in files for file in find_transcripts(path)]
-    async with open_source(source) if source else GatewayClient(gateway) as ledger:
+    async with open_source(source) if source else GatewaySource(gateway) as ledger:
         read_state = await state_reader(ledger)
         try:
             for file in files:

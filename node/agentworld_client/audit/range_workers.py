@@ -28,6 +28,7 @@ from agentworld_client.audit.archive import ignore_archive_index
 from agentworld_client.audit.checkpoint import chain_at_snapshot
 from agentworld_client.audit.rule_history import ParameterReader
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.chain import ChainLinks, links_of
@@ -195,6 +196,8 @@ async def _work(requests: queue.SimpleQueue[Any], replies: IO[bytes]) -> None:
     sandbox = None if setup.create_sandbox is None else setup.create_sandbox()
     with command_gateway(setup.token_gateway):
         async with setup.open_source(genesis_hash=genesis_hash) as source:
+            if isinstance(source, GatewaySource):
+                source.trust_address()
             genesis = Verifier(await source.genesis(), trusted_genesis=genesis_hash).genesis
             ignore_archive_index(source)
             _send(replies, None)

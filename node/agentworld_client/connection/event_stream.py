@@ -19,6 +19,7 @@ import aiohttp
 from agentworld_client.connection.transport import (
     MAX_BACKOFF_SECONDS,
     MIN_BACKOFF_SECONDS,
+    RESTART_SECONDS,
     HttpTransport,
     SchemeSearch,
     log,
@@ -36,9 +37,6 @@ from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthenticated, WrongWorld
 from agentworld_core.messages import Genesis
 from agentworld_util.redaction import without_credentials
-
-RESTART_SECONDS = 300.0
-"""The default number of seconds for which an event stream waits for a restarting world."""
 
 
 class EventStreams:
@@ -92,6 +90,8 @@ class EventStreams:
                 failed_urls.update(self._urls_ruled_out(url, failure, search))
                 is_hopeless = url in failed_urls and (failed_urls | search.skipped).issuperset(self._transport.urls)
                 error = search.explain(url, failure)
+                if self._transport.awaits_restart(error):
+                    timeout = reconnect_timeout
                 disconnected_seconds = cursor.record_error(url, error)
                 backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
                 failing_seconds = disconnected_seconds + backoff.delay

@@ -61,6 +61,8 @@ CONNECT_SECONDS = 5.0
 MAX_ANSWER_BYTES = 32 * 1024 * 1024
 MIN_BACKOFF_SECONDS = 0.1
 MAX_BACKOFF_SECONDS = 2.0
+RESTART_SECONDS = 300.0
+"""The time that a gateway may need to restart, for example on another machine."""
 UNKNOWN_ROUTE_SECONDS = 5.0
 """A proxy's plain 404 may also mean a mistyped URL. Until a gateway has responded, it is retried only this long."""
 _WARN_AT_BACKOFF_SECONDS = 0.5
@@ -114,6 +116,8 @@ class HttpTransport:
         self.paused_at = -math.inf  # when a gateway last reported that the world is paused
         self.is_outage_logged = False
         self._has_reached_gateway = False
+        self.outlasts_restarts = False
+        self.restart_deadline = -math.inf  # until then, a gateway that has returned may still be catching up
         self.stalled_urls: set[str] = set()
         self.pooled_at: str | None = None
         """The last gateway that has accepted an action which no caller waits for, and so none would resend."""
@@ -230,6 +234,10 @@ class HttpTransport:
         return (
             error.reason == INVALID_TOKEN and self._has_reached_gateway and self._credentials.is_renewal_due(self.url)
         )
+
+    def awaits_restart(self, error: AgentWorldError) -> bool:
+        """Return whether a gateway that has answered before is gone, and gets ``RESTART_SECONDS`` to return."""
+        return self.outlasts_restarts and self.patience > 0 and self._has_reached_gateway and _is_outage(error)
 
     def is_wrong_address(self, error: AgentWorldError, *, failing_seconds: float) -> bool:
         """Return whether a request that has been failing for this long probably has a mistyped URL."""
@@ -420,7 +428,8 @@ class Retries:
     def __init__(self, transport: HttpTransport, started_at: float, *, wait_seconds: float):
         self._transport = transport
         self._started_at, self._wait_seconds = started_at, wait_seconds
-        self._deadline = started_at + transport.patience
+        self._deadline = max(started_at + transport.patience, transport.restart_deadline)
+        self._awaits_restart = False
         self._failures = 0
         self._search = SchemeSearch(transport)
 
@@ -436,6 +445,9 @@ class Retries:
             # A gateway cuts a waiting request when its token expires. If the wait counted as time for retries, the
             # request might never be repeated with the renewed token.
             self._deadline = max(self._deadline, min(now, self._started_at + self._wait_seconds) + patience)
+        if not self._awaits_restart and transport.awaits_restart(error):
+            self._awaits_restart, transport.restart_deadline = True, now + RESTART_SECONDS
+            self._deadline = max(self._deadline, transport.restart_deadline)
         if error.code == Paused.code and patience:  # time spent paused does not count toward the timeout
             if now > transport.paused_at + _PAUSE_WARNING_GAP_SECONDS:
                 log.warning("the world is paused; actions will wait until it resumes")
@@ -448,14 +460,18 @@ class Retries:
         is_retryable = self._search.is_retryable(error) or transport.awaits_renewal(error)
         if is_too_late or is_wrong_address or not is_retryable:
             raise error from error.__cause__
-        is_outage = isinstance(error, GatewayUnreachable) or error.code == "not_a_gateway"
-        if is_outage and delay >= _WARN_AT_BACKOFF_SECONDS and not transport.is_outage_logged:
+        if _is_outage(error) and delay >= _WARN_AT_BACKOFF_SECONDS and not transport.is_outage_logged:
             transport.is_outage_logged = True
-            log.warning("%s; retrying for up to %g s", error.message, patience)
+            limit = RESTART_SECONDS if self._awaits_restart else patience
+            log.warning("%s; retrying for up to %g s", error.message, limit)
         transport.retries += 1
         await asyncio.sleep(seconds)
         if transport.url == url:
             transport.fail_over()
+
+
+def _is_outage(error: AgentWorldError) -> bool:
+    return isinstance(error, GatewayUnreachable) or error.code == "not_a_gateway"
 
 
 class SchemeSearch:
