@@ -1,6 +1,10 @@
 """Access a world's objects in an S3-compatible bucket, and translate the store's errors into advice.
 
-Never show an error of the store verbatim, because some contain the access key ID.
+Stores differ in what an upload must have. Object Lock demands a checksum, and Amazon S3's policy against overwriting
+demands a condition, but other stores reject either one. An upload therefore gets them once the bucket has refused it.
+
+Every request is repeated after a temporary error. The library's own retries are disabled, because they treat a wrong
+address and a full disk like throttling, omit S3's temporary 400 and 409, and do not know the caller's deadline.
 
 A download fails only if the store sends nothing for a minute. The library does not report the progress of an upload.
 While one runs, we therefore check that the store still answers, and allow it the time that a very slow link needs.
@@ -14,76 +18,37 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import functools
+import math
 import os
+import random
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from agentworld_client.bucket.progress import note_progress
+from agentworld_client.bucket.lenient_listing import LenientListing
+from agentworld_client.bucket.progress import last_retry_time, note_progress
+from agentworld_client.bucket.store_errors import Failure, diagnose, find_codes
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
+from agentworld_core.backoff import backoff_delay
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
+from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 
 if TYPE_CHECKING:
+    from obstore import PutMode
     from obstore.store import ClientConfig, S3Credential, S3CredentialProvider, S3Store
 
 
-_UNREACHABLE = "is unreachable"
-_FULL = r"status code: 507|<Code>\w*(Quota|Full)|quota is reached"  # Garage has only the code AccessDenied for it
-_REFUSED = r"status code: (403|405|409|412)|<Code>(MaxVersionsExceeded|\w*Locked)|WORM"
-
-ERROR_PATTERNS = (
-    (
-        r"^no key|ValueError: no key|\[Errno",
-        "has no usable credentials configured",
-        "set secretRef to a Secret that contains accessKeyId and secretAccessKey",
-    ),
-    (r"TimeTooSkewed", "rejected the request because of clock skew", "synchronize the clocks (NTP)"),
-    (_FULL, "is full", "free up space or increase its quota"),
-    (
-        r"<Code>InvalidObjectState",
-        "has archived objects",
-        "restore them to a storage class with immediate access, and disable lifecycle rules that archive objects",
-    ),
-    (r"<Code>\w*DomainForbidden", "requires virtual-hosted-style requests", "set pathStyle to false"),
-    (
-        r"redirect|<Code>(AuthorizationHeaderMalformed|IllegalLocation|\w*Region)",
-        "is in a different region",
-        "set region to the bucket's region",
-    ),
-    (
-        r"status code: 40[13]",
-        "denied access",
-        "check secretRef and region (currently {region}), and allow the credentials to list, read and write objects",
-    ),
-    (r"status code: 404", "does not exist", "create the bucket, or check the bucket setting"),
-    (r"status code: ", "is currently unavailable", "check the logs of the object store"),
-    (
-        r"InvalidCertificate",
-        "has an untrusted TLS certificate",
-        "add its CA to spec.trust.caBundle, or for a command, to the file in AWS_CA_BUNDLE",
-    ),
-    (
-        r"InvalidMessage\(|AlertReceived\(|PeerIncompatible\(",
-        "failed the TLS handshake",
-        "check that the port in endpoint serves TLS 1.2 or later, and needs no client certificate",
-    ),
-    (
-        r"HTTP error",
-        _UNREACHABLE,
-        "check endpoint and pathStyle, and allow the nodes and the operator to connect to this host",
-    ),
-    (r"", "returned an invalid response", "check that endpoint is an S3-compatible object store"),
-)
-"""(Pattern in the library's error text, cause, remedy). The first match applies.
-
-The error text itself is never shown, because servers echo parts of the access key in it.
-"""
-
-
+RETRY_SECONDS = 30.0
+"""The time for which a request is repeated after its first temporary error."""
+FIRST_PAUSE_SECONDS = 0.1
+MAX_PAUSE_SECONDS = 5.0
+CONNECT_ATTEMPTS = 3
+"""The attempts to reach an address that is not known to answer."""
 READ_CHUNK_BYTES = 16 * 1024
 """The least amount of a download that counts as progress."""
 SILENCE_SECONDS = 60.0
@@ -98,11 +63,21 @@ MAX_REPLACEMENTS = 4
 FOREIGN_OBJECTS_REMEDY = "remove from the bucket any objects that were not uploaded by a node"
 
 
-class ChecksumRequired(NotAvailable):
-    """The bucket accepts only uploads with a checksum, as buckets with Object Lock do.
+@dataclass(eq=False, kw_only=True)
+class StoreTraits:
+    """The findings about a bucket's behavior. A process that opens it repeatedly keeps them, which saves requests."""
 
-    Checksums are not sent by default, because some other stores reject them.
-    """
+    answers: bool = False
+    """Whether the store has answered, and has not been unreachable for the whole time of the retries since."""
+    needs_checksum: bool = False
+    needs_condition: bool = False
+
+
+class _Silence(OSError):
+    """A timeout that ``explained_errors`` translates like the library's own. It has taken too long to be retried."""
+
+    def __init__(self) -> None:
+        super().__init__("HTTP error: the store has stopped responding")
 
 
 class BucketUnreachable(NotAvailable):
@@ -129,8 +104,18 @@ class ObjectStore:
     Create it with ``open_store``, which translates errors.
     """
 
-    def __init__(self, store: S3Store):
+    def __init__(
+        self,
+        store: S3Store,
+        *,
+        traits: StoreTraits | None = None,
+        with_checksums: Callable[[], S3Store] | None = None,
+        lenient_listing: LenientListing | None = None,
+    ):
         self._store = store
+        self._traits = traits or StoreTraits()
+        self._with_checksums = functools.cache(with_checksums or (lambda: store))
+        self._lenient_listing = lenient_listing
         self._uploading_bytes = 0
         self.before_write: Callable[[], Awaitable[None]] | None = None
         """Awaited before each upload, which it can forbid by raising an error."""
@@ -140,6 +125,9 @@ class ObjectStore:
 
         Raises TooLarge for an object of more than ``limit`` bytes, without downloading all of it.
         """
+        return await self._retry(lambda: self._download(name, limit))
+
+    async def _download(self, name: str, limit: int) -> bytes | None:
         try:
             response = await _receive(self._store.get_async(name))
         except FileNotFoundError:
@@ -192,20 +180,34 @@ class ObjectStore:
         """
         from obstore.exceptions import BaseError
 
-        if self.before_write is not None:
-            await self.before_write()
-        try:
-            await self._upload(name, data)
-        except (BaseError, OSError) as error:
-            if not re.search(_REFUSED, str(error)) or re.search(_FULL, str(error)):
-                raise
-            with contextlib.suppress(TooLarge):  # a larger object has other content
-                stored = await self.get(name, limit=len(data))
-                if stored is None:
+        refusal, exists = None, False
+        for is_conditional in (self._traits.needs_condition, not self._traits.needs_condition):
+            try:
+                await self._upload(name, data, is_conditional=is_conditional)
+            except (BaseError, OSError) as error:
+                failure = diagnose(error).failure
+                if refusal is not None and failure is Failure.UNSUPPORTED:
+                    break  # the store has no conditions, so the first refusal had another cause
+                if failure not in (Failure.DENIED, Failure.KEPT):
                     raise
+                refusal = refusal or error
+            else:
+                self._traits.needs_condition = is_conditional
+                return
+            try:
+                stored = await self.get(name, limit=len(data))
+            except TooLarge:
+                exists = True
+            else:
                 if stored == data:
                     return
-            raise _overwrite_error(name) from None
+                exists = stored is not None
+            # A policy may deny a new object for the lack of a condition. That policy may also have been lifted since.
+            other_way_may_work = exists if is_conditional else (not exists and failure is Failure.DENIED)
+            if not other_way_may_work:
+                break
+        assert refusal is not None
+        raise _overwrite_error(name) if exists else refusal
 
     async def put_or_repair(
         self, name: str, data: bytes, *, is_intact: Callable[[], Awaitable[bool]] | None = None
@@ -223,8 +225,28 @@ class ObjectStore:
             return candidate
         raise _overwrite_error(name)
 
-    async def _upload(self, name: str, data: bytes) -> None:
-        upload = asyncio.ensure_future(self._store.put_async(name, data, use_multipart=False))
+    async def _upload(self, name: str, data: bytes, *, is_conditional: bool) -> None:
+        """Upload an object, with a checksum if the bucket demands one. The condition is that it does not exist."""
+        from obstore.exceptions import BaseError
+
+        async def attempt() -> None:
+            if self.before_write is not None:
+                await self.before_write()
+            store = self._with_checksums() if has_checksum else self._store
+            mode: PutMode = "create" if is_conditional else "overwrite"
+            await self._watch_upload(store.put_async(name, data, mode=mode, use_multipart=False), name, data)
+
+        has_checksum = self._traits.needs_checksum
+        try:
+            await self._retry(attempt)
+        except (BaseError, OSError) as error:
+            if has_checksum or diagnose(error).failure is not Failure.NO_CHECKSUM:
+                raise
+            self._traits.needs_checksum = True
+            await self._upload(name, data, is_conditional=is_conditional)
+
+    async def _watch_upload(self, request: Awaitable[object], name: str, data: bytes) -> None:
+        upload = asyncio.ensure_future(request)
         self._uploading_bytes += len(data)
         waited_seconds = needed_seconds = 0.0
         try:
@@ -232,7 +254,7 @@ class ObjectStore:
                 waited_seconds += PROBE_SECONDS
                 needed_seconds = max(needed_seconds, self._uploading_bytes / MIN_UPLOAD_RATE)  # they share the link
                 if waited_seconds > SILENCE_SECONDS + needed_seconds:
-                    raise _silence_error()
+                    raise _Silence
                 await self._size(name)
             upload.result()
             note_progress()
@@ -254,8 +276,16 @@ class ObjectStore:
 
     async def _size(self, name: str) -> int | None:
         """Return the size of an object, or None if it does not exist."""
+        from obstore.exceptions import BaseError
+
         try:
-            return (await _receive(self._store.head_async(name)))["size"]
+            try:
+                return (await self._retry(lambda: _receive(self._store.head_async(name))))["size"]
+            except (BaseError, OSError) as error:
+                if find_codes(error) not in (["400"], ["403"]):
+                    raise
+            # The answer to a HEAD request has no body, and only a body names the cause, such as an expired token.
+            return (await self._retry(lambda: _receive(self._store.get_async(name)))).meta["size"]
         except FileNotFoundError:
             return None
 
@@ -266,41 +296,97 @@ class ObjectStore:
         """
         limit = limit or MAX_LISTED_OBJECTS
         sizes = dict[str, int]()
-        pages = aiter(self._store.list(folder))
-        while (page := await _receive(anext(pages, None))) is not None:
-            sizes |= {item["path"]: item["size"] for item in page}
+        async for page in self._pages(folder):
+            sizes.update(page)
             if len(sizes) > limit:
                 raise TooLarge(f"has more than {limit} objects", field=folder, remedy=FOREIGN_OBJECTS_REMEDY)
         return dict(sorted(sizes.items()))
 
     async def sizes_after(self, folder: str, name: str) -> dict[str, int]:
         """Like ``sizes``, but list only the first ``OBJECTS_PER_LISTING`` objects that sort after ``name``."""
-        pages = aiter(self._store.list(folder, offset=name, chunk_size=OBJECTS_PER_LISTING))
-        page = await _receive(anext(pages, None)) or []
-        listed = [(item["path"], item["size"]) for item in page]
+        listed = list[tuple[str, int]]()
+        async for page in self._pages(folder, after=name):
+            listed += page
+            if len(listed) >= OBJECTS_PER_LISTING:
+                break
         if listed != sorted(listed) or (listed and listed[0][0] <= name):  # the store does not sort, or cannot skip
             listed = [item for item in (await self.sizes(folder)).items() if item[0] > name]
         return dict(listed[:OBJECTS_PER_LISTING])
 
     async def folders(self, parent: str | None = None) -> list[str]:
         """Return the sorted prefixes ("folders") directly below ``parent``, by default below the world's prefix."""
-        return sorted((await _receive(self._store.list_with_delimiter_async(parent)))["common_prefixes"])
+        listing = await self._list(lambda lister: _receive(lister.list_with_delimiter_async(parent)))
+        return sorted(listing["common_prefixes"])
+
+    async def _pages(self, folder: str, *, after: str = "") -> AsyncIterator[list[tuple[str, int]]]:
+        """Yield the names and sizes in a folder. After an error, continue at the last name if the store sorts them."""
+        stream: AsyncIterator[Any] | None = None
+        position, is_sorted = after, True
+
+        async def next_page(lister: S3Store | LenientListing) -> Any:
+            nonlocal stream
+            current, stream = stream, None  # an error ends a stream
+            if current is None:
+                current = aiter(lister.list(folder, offset=position) if position else lister.list(folder))
+            page = await _receive(anext(current, None))
+            stream = current
+            return page
+
+        while (page := await self._list(next_page)) is not None:
+            names = [position, *(item["path"] for item in page)]
+            is_sorted = is_sorted and names == sorted(names)
+            position = names[-1] if is_sorted else after
+            yield [(item["path"], item["size"]) for item in page]
+
+    async def _list[T](self, request: Callable[[S3Store | LenientListing], Awaitable[T]]) -> T:
+        """Send a request for a listing, without the library if that rejects the name of a foreign object."""
+        from obstore.exceptions import InvalidPathError
+
+        try:
+            return await self._retry(lambda: request(self._store))
+        except InvalidPathError:
+            if self._lenient_listing is None:
+                raise
+            return await self._retry(functools.partial(request, self._lenient_listing))
+
+    async def _retry[T](self, request: Callable[[], Awaitable[T]]) -> T:
+        """Send a request, and repeat it with growing pauses while its error is temporary and there is time."""
+        from obstore.exceptions import BaseError
+
+        loop, give_up_at, failures = asyncio.get_running_loop(), math.inf, 0
+        while True:
+            try:
+                result = await request()
+            except (BaseError, OSError) as error:
+                failure, failures = diagnose(error).failure, failures + 1
+                if failure is not Failure.UNREACHABLE and find_codes(error):
+                    self._traits.answers = True
+                if failure not in (Failure.TEMPORARY, Failure.UNREACHABLE) or isinstance(error, _Silence):
+                    raise
+                give_up_at = min(give_up_at, loop.time() + RETRY_SECONDS)
+                seconds_left = min(give_up_at, last_retry_time()) - loop.time()
+                if seconds_left < FIRST_PAUSE_SECONDS or (not self._traits.answers and failures >= CONNECT_ATTEMPTS):
+                    self._traits.answers = failure is not Failure.UNREACHABLE
+                    raise
+            else:
+                self._traits.answers = True
+                return result
+            pause = backoff_delay(failures, initial=FIRST_PAUSE_SECONDS, maximum=MAX_PAUSE_SECONDS)
+            await asyncio.sleep(min(seconds_left, pause * random.uniform(0.75, 1)))  # noqa: S311 - not for security
 
 
 async def _receive[T](answer: Awaitable[T]) -> T:
     """Await a small answer of the store, or the next part of a large one, and report it as progress."""
     try:
         async with asyncio.timeout(SILENCE_SECONDS):
-            return await answer
+            result = await answer
     except TimeoutError:
-        raise _silence_error() from None
-    finally:
-        note_progress()  # "not found" is an answer too, and any other error ends the operation
-
-
-def _silence_error() -> OSError:
-    """Return an error that ``explained_errors`` translates like the library's own timeouts."""
-    return OSError("HTTP error: the store has stopped responding")
+        raise _Silence from None
+    except FileNotFoundError:
+        note_progress()
+        raise
+    note_progress()
+    return result
 
 
 def _overwrite_error(name: str) -> OverwriteRefused:
@@ -329,7 +415,7 @@ def open_store(
     secrets: Secrets,
     world_id: str,
     *,
-    checksums: bool = False,
+    traits: StoreTraits | None = None,
     field: str = "spec.storage.objectStore",
     ca_bundle: str = "",
     is_foreign_bundle: bool = False,
@@ -338,7 +424,7 @@ def open_store(
     """Yield an ``ObjectStore`` for the objects of a world in the bucket that ``spec`` describes.
 
     Store errors inside the ``with`` block are raised as NotAvailable, with a cause and a remedy. ``field`` is the
-    setting that such an error points the user to. ``checksums`` adds a SHA-256 checksum to each upload.
+    setting that such an error points the user to. ``traits`` has the findings from earlier uses of the bucket.
 
     ``ca_bundle`` has PEM certificates to trust in addition to the system's. If it comes from a tenant
     (``is_foreign_bundle``), it does not apply to the token service, which receives this process's own token.
@@ -348,7 +434,7 @@ def open_store(
     # Imported lazily, because few worlds have a bucket.
     from obstore.store import S3Store
 
-    with explained_errors(spec, checksums=checksums, field=field):
+    with explained_errors(spec, field=field):
         # Without a provider, the library would request the machine's identity from a cloud metadata service.
         if spec.uses_workload_identity:
             credential = _identity_provider(spec, "" if is_foreign_bundle else ca_bundle)
@@ -358,19 +444,28 @@ def open_store(
         options: ClientConfig = {"allow_http": True, "connect_timeout": "3s", "timeout": "1day"}
         if ca_bundle:
             options["root_certificate"] = ca_bundle
-        store = S3Store(
-            spec.bucket,
-            prefix="/".join([*filter(None, spec.prefix.split("/")), world_id]),
-            # The credentials and the endpoint are explicit, so that environment variables cannot override them.
-            credential_provider=credential,
-            aws_endpoint_url_s3=spec.url,
-            region=spec.signing_region,
-            virtual_hosted_style_request=not spec.path_style,
-            config={"checksum_algorithm": "SHA256"} if checksums else {},
-            client_options=options,
-            retry_config={"max_retries": 2, "retry_timeout": datetime.timedelta(seconds=20)},
+        prefix = "/".join([*filter(None, spec.prefix.split("/")), world_id])
+
+        def connect(*, checksums: bool) -> S3Store:
+            return S3Store(
+                spec.bucket,
+                prefix=prefix,
+                # The credentials and the endpoint are explicit, so that environment variables cannot override them.
+                credential_provider=credential,
+                aws_endpoint_url_s3=spec.url,
+                region=spec.signing_region,
+                virtual_hosted_style_request=not spec.path_style,
+                config={"checksum_algorithm": "SHA256"} if checksums else {},
+                client_options=options,
+                retry_config={"max_retries": 0},
+            )
+
+        yield ObjectStore(
+            connect(checksums=False),
+            traits=traits,
+            with_checksums=lambda: connect(checksums=True),
+            lenient_listing=LenientListing(spec=spec, prefix=prefix, credential=credential, ca_bundle=ca_bundle),
         )
-        yield ObjectStore(store)
 
 
 def _secret_provider(spec: ObjectStoreSpec, secrets: Secrets, token: str) -> S3CredentialProvider:
@@ -406,9 +501,7 @@ def _identity_provider(spec: ObjectStoreSpec, ca_bundle: str) -> S3CredentialPro
 
 
 @contextlib.contextmanager
-def explained_errors(
-    spec: ObjectStoreSpec, *, checksums: bool = False, field: str = "spec.storage.objectStore"
-) -> Iterator[None]:
+def explained_errors(spec: ObjectStoreSpec, *, field: str = "spec.storage.objectStore") -> Iterator[None]:
     """Translate errors of the object store library into NotAvailable, with the cause and a remedy."""
     from obstore.exceptions import BaseError
 
@@ -421,11 +514,9 @@ def explained_errors(
         if identity_failure and "status code: " not in text:
             cause = f"workload identity for the bucket {spec.bucket} failed: {identity_failure[1]}"
             raise NotAvailable(cause, field=f"{field}.credentials", remedy=identity_failure[2]) from None
-        cause, remedy = next((cause, remedy) for pattern, cause, remedy in ERROR_PATTERNS if re.search(pattern, text))
-        error_type = BucketUnreachable if cause == _UNREACHABLE else NotAvailable
-        if "Content-MD5" in text and not checksums:
-            error_type = ChecksumRequired
-        codes = " ".join(dict.fromkeys(re.findall(r"(?<=status code: )\d+|(?<=<Code>)\w{1,64}", text)))
+        _, cause, remedy, failure = diagnose(error)
+        error_type = BucketUnreachable if failure is Failure.UNREACHABLE else NotAvailable
+        codes = " ".join(find_codes(error))
         cause = f"the bucket {spec.bucket} at {spec.url} {cause}" + (f" ({codes})" if codes else "")
         if spec.uses_workload_identity:
             remedy = remedy.replace("check secretRef", "check the role")

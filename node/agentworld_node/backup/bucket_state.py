@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 
+from agentworld_client.bucket.object_store import StoreTraits
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.backup.schedule import Backlog
@@ -53,6 +54,7 @@ class BucketState:
     def __post_init__(self) -> None:
         self.configured_at = time.monotonic()
         self.backlog = Backlog(self.configured_at)
+        self.traits = StoreTraits()
 
     def create_successor(self, spec: ObjectStoreSpec | None) -> BucketState:
         """Return the state for changed settings. If they name the same objects, it keeps the facts about those."""

@@ -18,7 +18,7 @@ import math
 import time
 from collections.abc import Callable
 
-from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.owners import (
     CLAIM,
     OBJECTION,
@@ -34,6 +34,7 @@ from agentworld_client.bucket.owners import (
     standing_of,
 )
 from agentworld_client.bucket.segment_reader import UNREADABLE
+from agentworld_client.bucket.progress import limit_retries
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
@@ -127,12 +128,11 @@ class _View:
 class BucketOwnership:
     """Tracks whether this node's instance owns the backup, and claims or defends it.
 
-    ``connect`` opens the bucket for writing, and ``use_checksums`` makes it send checksums from then on.
+    ``connect`` opens the bucket for writing.
     """
 
     bucket: BucketReader
     connect: Callable[[ObjectStoreSpec], contextlib.AbstractContextManager[ObjectStore]]
-    use_checksums: Callable[[ObjectStoreSpec], None]
     has_met_original: Callable[[], bool] = bool
     """Returns whether the original has shown in the peer network that it is alive."""
 
@@ -305,8 +305,6 @@ class BucketOwnership:
                     await self._look(store, view)
                     if compares and view.standing is Standing.CANDIDATE:
                         await self._compare_blocks(store, view)
-        except ChecksumRequired:
-            self.use_checksums(spec)
         except AgentWorldError as error:
             if self._ledger.failure is not None:
                 raise
@@ -395,7 +393,8 @@ class BucketOwnership:
             view.waited_seconds += elapsed
         # An original without an instance id uploads without objecting.
         if view.waited_seconds >= TAKEOVER_SECONDS and await self._compare_blocks(store, view):
-            await self._write(store, view, OWNER, claim_id, height=view.bucket_height)
+            with limit_retries(TICK_SECONDS):  # a later attempt must first look for a new objection
+                await self._write(store, view, OWNER, claim_id, height=view.bucket_height)
             log.info("taking over the backup after block %d, because no owner has objected", view.bucket_height)
 
     async def _compare_blocks(self, store: ObjectStore, view: _View) -> bool:

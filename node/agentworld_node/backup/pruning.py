@@ -26,7 +26,7 @@ from agentworld_client.bucket.layout import (
     first_on_page,
     verified_page_name,
 )
-from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.progress import silence_timeout
 from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.source import BucketSource
@@ -147,8 +147,6 @@ class Pruner:
         state = self.bucket.state
         try:
             await self._check_and_prune()
-        except ChecksumRequired:
-            self.bucket.use_checksums(state.spec)
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise

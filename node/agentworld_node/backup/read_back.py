@@ -20,7 +20,7 @@ from agentworld_client.bucket.layout import (
     page_name,
     segment_folder,
 )
-from agentworld_client.bucket.object_store import BucketUnreachable, ChecksumRequired, explained_errors
+from agentworld_client.bucket.object_store import BucketUnreachable, explained_errors
 from agentworld_client.bucket.page_reader import PageReader
 from agentworld_client.bucket.restorable import check_restorable, find_newest_height
 from agentworld_client.bucket.source import BucketSource
@@ -83,7 +83,7 @@ class ReadBack:
         try:
             with explained_errors(self._spec, field=subject):
                 await step()
-        except BucketUnreachable, ChecksumRequired, DivergentHistory, NotOwner:
+        except BucketUnreachable, DivergentHistory, NotOwner:
             raise
         except AgentWorldError as error:
             if self._ledger.failure is not None:

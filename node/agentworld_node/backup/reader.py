@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import logging
 import os
@@ -181,10 +182,15 @@ class BucketReader:
         """Suspend reads, for example after one has timed out elsewhere, so that its fallback does not wait as well."""
         self.state.retry_at = time.monotonic() + RETRY_SECONDS
 
+    def open(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
+        """Open a bucket with this node's credentials."""
+        world_id, state = self.ledger.genesis.world_id, self.state
+        traits = state.traits if spec == state.spec else None
+        return open_store(spec, self.secrets, world_id, traits=traits, field=self.field, ca_bundle=self.ca_bundle)
+
     def connect(self, spec: ObjectStoreSpec) -> ObjectStore:
         """Return a store for reading from a bucket. Use it within ``explained_errors``."""
-        world_id = self.ledger.genesis.world_id
-        with open_store(spec, self.secrets, world_id, field=self.field, ca_bundle=self.ca_bundle) as store:
+        with self.open(spec) as store:
             return store
 
     async def read(self, blob_ids: Sequence[str], heights: Mapping[str, int] | None = None) -> dict[str, bytes]:

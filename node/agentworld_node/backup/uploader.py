@@ -19,7 +19,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from agentworld_client.bucket.layout import first_on_page
-from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.progress import total_timeout
 from agentworld_client.bucket.source import BucketSource, list_worlds
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -61,11 +62,9 @@ class BucketUploader(BucketReader):
 
     restore_bucket: BucketReader | None = None
     """The bucket from which the world was restored, if that is a different one."""
-    checksum_required_spec: ObjectStoreSpec | None = None
-    """The bucket that has rejected an upload without a checksum. Further uploads to it include checksums."""
 
     def __post_init__(self) -> None:
-        self.ownership = BucketOwnership(bucket=self, connect=self._connect, use_checksums=self.use_checksums)
+        self.ownership = BucketOwnership(bucket=self, connect=self.open)
         self._scanner = BucketScanner(self.ledger)
         self._age_from_ms = unix_ms()
         self._turn = _draw_turn(streak=0)
@@ -188,9 +187,6 @@ class BucketUploader(BucketReader):
                     state.clear_problem()
                 await asyncio.sleep(2 * SEGMENT_POLL_SECONDS)
                 continue
-            except ChecksumRequired:
-                self.use_checksums(state.spec)
-                continue
             except AgentWorldError as error:
                 if self.ledger.failure is not None:
                     raise
@@ -298,7 +294,7 @@ class BucketUploader(BucketReader):
             return
         failure, newest = "", self.ledger.height
         try:
-            async with asyncio.timeout(seconds):
+            async with total_timeout(seconds):
                 if newest:
                     with contextlib.suppress(NotOwner):  # ``ownership`` has the reason
                         await self._upload_remaining(spec, self.state)
@@ -331,19 +327,9 @@ class BucketUploader(BucketReader):
     @contextlib.contextmanager
     def open_for_writing(self, spec: ObjectStoreSpec) -> Iterator[ObjectStore]:
         """Open a bucket. Each upload raises NotOwner unless this copy of the world owns the backup."""
-        with self._connect(spec) as store:
+        with self.open(spec) as store:
             store.before_write = functools.partial(self.ownership.require, spec)
             yield store
-
-    def use_checksums(self, spec: ObjectStoreSpec | None) -> None:
-        """Send checksums to a bucket that has rejected an upload without one."""
-        self.checksum_required_spec = spec
-
-    def _connect(self, spec: ObjectStoreSpec) -> contextlib.AbstractContextManager[ObjectStore]:
-        """Open a bucket with this node's credentials. Uploads include checksums if it has demanded them."""
-        checksums = spec == self.checksum_required_spec
-        world_id = self.ledger.genesis.world_id
-        return open_store(spec, self.secrets, world_id, checksums=checksums, ca_bundle=self.ca_bundle)
 
     async def _choose_index(self, store: ObjectStore, state: BucketState) -> BucketIndex:
         kind = SegmentIndex if await uses_segments(self.ledger, store) else BucketIndex

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 
 from agentworld_client.bucket.object_store import BucketUnreachable, ObjectStore, open_store
 from agentworld_client.bucket.owners import read_owners
+from agentworld_client.bucket.progress import total_timeout
 from agentworld_client.bucket.source import BucketSource, describe_worlds, find_genesis, list_worlds
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.plan import plan_restore
@@ -96,7 +97,7 @@ async def read_restore_point(
     world = topology.world
     try:
         restore = world.spec.restore or RestoreSpec()
-        async with asyncio.timeout(RESTORE_TIMEOUT_SECONDS):
+        async with total_timeout(RESTORE_TIMEOUT_SECONDS):
             if restore.may_create:
                 # The first start does not need the decryption key, so that it can be kept outside the cluster.
                 access = await _read_access(kube, world, RestoreSpec(from_=restore.from_), grants)
@@ -330,7 +331,7 @@ async def _open_own_bucket(scope: WorldScope, *, seconds: float) -> AsyncIterato
     assert bucket is not None
     access = await _read_access(scope.context.kube, scope.world, RestoreSpec(), scope.context.settings.identity_grants)
     try:
-        async with asyncio.timeout(seconds):
+        async with total_timeout(seconds):
             with access.open(bucket, _STORE_FIELD) as store:
                 yield store
     except TimeoutError:

@@ -65,7 +65,7 @@ async def test_a_pruning_node_fetches_the_whole_history_only_if_its_own_bucket_s
     settings = settings_of(restored=RestoreSpec(height=600), instance=Instance(id="a" * 32, is_restored=True))
     bucket = Mock(ledger=ledger, settings=settings, awaits_credentials=False)
     connect = Mock(side_effect=NotAvailable("the bucket is unreachable"))
-    bucket.ownership = ownership.BucketOwnership(bucket=bucket, connect=connect, use_checksums=Mock())
+    bucket.ownership = ownership.BucketOwnership(bucket=bucket, connect=connect)
     history = backfill.HistoryFetcher(ledger=ledger, content=Mock(), bucket=bucket, lowest_needed=lambda: 500)
 
     await bucket.ownership.look_if_due()
