@@ -1,42 +1,60 @@
-"""A bucket in memory that takes virtual time, counts its requests and sometimes fails."""
+"""A bucket in memory that follows the rules of a kind of store, takes virtual time, and sometimes fails."""
 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
+import math
 import random
 import time
-from collections.abc import AsyncIterator, Callable
-from types import SimpleNamespace
-from typing import Any
+from collections.abc import Callable
 
-from agentworld_client.bucket.object_store import ObjectStore
-from agentworld_client.bucket.source import BucketSource
-from tests.unit.node.material import WORLD
+from tests.simulation.nodes.backups.stores import EXISTS, Refusal, Store
 
 LATENCY_SECONDS = (0.005, 0.05)
+THROTTLE_SECONDS = (1.0, 3.0)
+CALM_SECONDS = 15.0
+"""The least time between two periods of throttling, so that a stop meets only one."""
+OUTAGES = (Refusal(0, ""), Refusal(500, "InternalError"))
+STUCK_SECONDS = 45.0
+"""The time for which an outage may keep failing the same request, so that the error outlasts the retries."""
+KEY_SECONDS = 150.0
+"""The interval at which a new key is issued. Each key is valid for two intervals."""
+
+
+@dataclasses.dataclass
+class Request:
+    """A request, which the library may send several times."""
+
+    method: str
+    path: str
+    data: bytes | None = None
+    key_id: str = ""
+    has_checksum: bool = False
+    has_condition: bool = False
+    is_extra: bool = False
+    """Whether the store has caused this request, with a short page or with an error that the library retries."""
 
 
 class Bucket:
-    """The objects of all prefixes. ``on_request`` gets the method, the path, and whether the request has an effect."""
+    """The objects of all prefixes.
 
-    def __init__(self, rng: random.Random):
+    ``rng`` decides about the outages and the latency. All draws for the kind of store come from ``store_rng``.
+    """
+
+    def __init__(self, rng: random.Random, store: Store, store_rng: random.Random):
         self.objects: dict[str, bytes] = {}
         self.written_at: dict[str, float] = {}
+        self.store, self.store_rng, self._rng = store, store_rng, rng
         self.failure_rate = 0.0
-        self.on_request: Callable[[str, str, bool], None] = lambda _method, _path, _has_effect: None
-        self.on_failure: Callable[[], None] = lambda: None
-        self._rng = rng
-
-    def connect(self, _bucket: str, *, prefix: str, **_options: Any) -> Client:
-        """Stand in for the library's ``S3Store``."""
-        return Client(self.objects, f"{prefix}/", self)
+        self.on_request: Callable[[Request, Refusal | None], None] = lambda _request, _refusal: None
+        self.on_upload: Callable[[str], None] = lambda _path: None
+        self.on_outage: Callable[[], None] = lambda: None
+        self._throttles_until = -math.inf
+        self._stuck_until: dict[tuple[str, str], float] = {}
 
     def under(self, prefix: str) -> dict[str, bytes]:
         return {path: data for path, data in self.objects.items() if path.startswith(f"{prefix}/")}
-
-    def read(self, prefix: str, genesis_hash: str) -> BucketSource:
-        """Return a reader of a prefix as it is now. It never fails, and its requests are not counted."""
-        return BucketSource(ObjectStore(Client(self.under(prefix), f"{prefix}/{WORLD}/", None)), genesis_hash)
 
     def copy(self, source: str, target: str, *, before: float = float("inf")) -> None:
         """Copy the objects of a prefix, or those that were written before a Unix time."""
@@ -45,59 +63,52 @@ class Bucket:
                 copied = target + path.removeprefix(source)
                 self.objects[copied], self.written_at[copied] = data, self.written_at[path]
 
-    async def serve(self, method: str, path: str, data: bytes | None = None) -> None:
-        """Delay a request, or fail it. Half of the failed uploads have taken effect."""
-        fails = self._rng.random() < self.failure_rate
-        has_effect = not fails or (self.failure_rate < 1 and self._rng.random() < 0.5)
-        self.on_request(method, path, has_effect)
-        if data is not None and has_effect:
-            self.objects[path], self.written_at[path] = data, time.time()
-        await asyncio.sleep(self._rng.uniform(*LATENCY_SECONDS))
-        if fails:
-            self.on_failure()
-            raise OSError(self._rng.choice(["HTTP error", "status code: 503"]))
+    @property
+    def newest_key(self) -> int:
+        return int(time.time() // KEY_SECONDS)
 
+    async def serve(self, request: Request) -> Refusal | None:
+        """Delay a request, and return its error, if any. An upload that an outage fails may have taken effect."""
+        rng = self.store_rng if request.is_extra else self._rng
+        target = request.method, request.path
+        is_stuck = self.failure_rate > 0 and time.time() < self._stuck_until.get(target, 0)
+        fails = rng.random() < self.failure_rate or is_stuck
+        if fails and not is_stuck and self.store_rng.random() < 0.5:
+            self._stuck_until[target] = time.time() + STUCK_SECONDS
+        arrives = not fails or (self.failure_rate < 1 and rng.random() < 0.5)
+        refusal = self._judge(request) if arrives else None
+        self.on_request(request, OUTAGES[0] if fails else refusal)
+        if request.data is not None and arrives and refusal is None:
+            self.on_upload(request.path)
+            self.objects[request.path], self.written_at[request.path] = request.data, time.time()
+        await asyncio.sleep(rng.uniform(*LATENCY_SECONDS))
+        if not fails:
+            return refusal
+        self.on_outage()
+        return rng.choice(OUTAGES)
 
-class Client:
-    """The methods of ``S3Store`` that the product calls."""
+    def _judge(self, request: Request) -> Refusal | None:
+        store = self.store
+        if store.throttled and self._is_throttling(request):
+            return store.throttled
+        if store.expired and int(request.key_id) < self.newest_key - 1:
+            return store.expired
+        if request.data is None:
+            return None
+        age = time.time() - self.written_at.get(request.path, -math.inf)
+        rules = (
+            (not request.has_condition, store.without_condition),
+            (request.has_condition, store.with_condition),
+            (not request.has_checksum, store.without_checksum),
+            (age < 1, store.rapid_overwrite),
+            (request.path in self.objects, store.overwrite),
+            (request.path in self.objects and request.has_condition, EXISTS),
+        )
+        return next((refusal for applies, refusal in rules if applies and refusal), None)
 
-    def __init__(self, objects: dict[str, bytes], root: str, server: Bucket | None):
-        self._objects, self._root, self._server = objects, root, server
-
-    async def _request(self, method: str, name: str, data: bytes | None = None) -> None:
-        if self._server is not None:
-            await self._server.serve(method, self._root + name, data)
-
-    async def _find(self, method: str, name: str) -> bytes:
-        await self._request(method, name)
-        if self._root + name not in self._objects:
-            raise FileNotFoundError(name)
-        return self._objects[self._root + name]
-
-    async def put_async(self, name: str, data: bytes, **_options: Any) -> None:
-        await self._request("PUT", name, data)
-
-    async def head_async(self, name: str) -> dict[str, int]:
-        return {"size": len(await self._find("HEAD", name))}
-
-    async def get_async(self, name: str) -> SimpleNamespace:
-        data = await self._find("GET", name)
-
-        async def stream(**_options: Any) -> AsyncIterator[bytes]:
-            yield data
-
-        return SimpleNamespace(meta={"size": len(data)}, stream=stream)
-
-    async def _names(self, folder: str | None) -> list[str]:
-        await self._request("LIST", folder or "")
-        start = f"{self._root}{folder}/" if folder else self._root
-        return sorted(path.removeprefix(self._root) for path in self._objects if path.startswith(start))
-
-    async def list(self, folder: str, *, offset: str = "", **_options: Any) -> AsyncIterator[Any]:
-        names = [name for name in await self._names(folder) if name > offset]
-        yield [{"path": name, "size": len(self._objects[self._root + name])} for name in names]
-
-    async def list_with_delimiter_async(self, parent: str | None) -> dict[str, Any]:
-        depth = len(parent.split("/")) + 1 if parent else 1
-        parts = [name.split("/") for name in await self._names(parent)]
-        return {"common_prefixes": {"/".join(item[:depth]) for item in parts if len(item) > depth}}
+    def _is_throttling(self, request: Request) -> bool:
+        """Return whether a request falls in a period of throttling. Uploads often start one."""
+        probability = 0.3 if request.method == "PUT" else 0.02
+        if time.time() > self._throttles_until + CALM_SECONDS and self.store_rng.random() < probability:
+            self._throttles_until = time.time() + self.store_rng.uniform(*THROTTLE_SECONDS)
+        return time.time() < self._throttles_until

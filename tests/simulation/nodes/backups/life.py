@@ -26,7 +26,7 @@ from tests.simulation.nodes.backups.oracles import Oracles
 from tests.simulation.nodes.backups.site import Host, Site
 from tests.simulation.nodes.backups.steps import STEPS, Scenario, grow_disk, start
 from tests.simulation.nodes.loop import SimulatedLoop
-from tests.unit.node.backup.test_uploader import write_key
+from tests.unit.node.backup.test_uploader import SPEC, write_key
 from tests.unit.node.material import PARAMETERS, Material, agent
 
 CHECK_SECONDS = 5.0
@@ -52,7 +52,10 @@ class Life:
         self.material = Material(folder, validators=names, lease=LeaseConfig(), parameters=parameters)
         self.genesis_hash = genesis_hash(self.material.genesis)
         write_key(folder)
-        self.bucket, self.bucket_heals_at = Bucket(self.rng("bucket")), -math.inf
+        self.bucket = Bucket(self.rng("bucket"), scenario.store, self.rng("store/requests"))
+        self.bucket_heals_at = -math.inf
+        self._key: int | None = None
+        self._renew_key()
         self.oracles = Oracles(self)
         self.parents: dict[str, str] = {}
         self.processes: list[Host] = []
@@ -165,9 +168,16 @@ class Life:
         for task in done:
             task.result()
 
+    def _renew_key(self) -> None:
+        """Put the newest key in the Secret, if the store's keys expire."""
+        if self.bucket.store.expired and self._key != self.bucket.newest_key:
+            self._key = self.bucket.newest_key
+            (self.folder / SPEC.secrets[0].file_name).write_text(str(self._key))
+
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
+            self._renew_key()
             if self.loop.now >= self.bucket_heals_at:
                 self.bucket.failure_rate = 0.0
             for site in list(self.sites):
@@ -177,7 +187,9 @@ class Life:
                     self.oracles.check_requests(host)
 
     async def _live(self) -> None:
-        (original,) = self.sites
+        (original,), store = self.sites, self.bucket.store
+        self.note("bucket", "is", f"{store.name}, with pages of {store.page_size}")
+        self.reach(store.name)
         await start(self, original)
         await self.commit(original, self.scenario.first_blocks)
         names, weights = list(self.scenario.steps), list(self.scenario.steps.values())

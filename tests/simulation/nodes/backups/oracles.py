@@ -15,7 +15,10 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_node.backup.ownership import TAKEOVER_SECONDS
 from agentworld_node.ledger.blocks import result_refs
+from tests.simulation.nodes.backups.bucket import Request
+from tests.simulation.nodes.backups.library import read_prefix
 from tests.simulation.nodes.backups.site import Host, Site
+from tests.simulation.nodes.backups.stores import Refusal
 from tests.simulation.nodes.loop import PROCESS
 from tests.simulation.nodes.sizes import RETAINED_SNAPSHOTS
 
@@ -31,6 +34,7 @@ ORACLES = {
     "RUNS": "background work never stops a world",
     "ADVICE": "the advice in every error works",
     "REQUESTS": "requests grow with the number of segments, not of blocks",
+    "STORE": "neither the rules of a store nor a few seconds of throttling make a node report an error",
 }
 REQUESTS_PER_SEGMENT = 6
 REQUESTS_PER_PAGE = 12
@@ -57,7 +61,8 @@ class Oracles:
         self._restored: dict[str, tuple[int, dict[int, str]]] = {}
         self._uploads = 0
         self._false_claims: set[Host] = set()
-        life.bucket.on_request, life.bucket.on_failure = self._note_request, self._note_failure
+        life.bucket.on_request, life.bucket.on_upload = self._note_request, self._note_upload
+        life.bucket.on_outage = self._note_outage
 
     # The bucket
 
@@ -74,20 +79,30 @@ class Oracles:
         self._owners[target] = [sites[record.subject] for record in records]
         self._refused |= {(target, instance_id) for prefix, instance_id in self._refused if prefix == source}
 
-    def _note_failure(self) -> None:
+    def _note_outage(self) -> None:
         site = PROCESS.get().site
-        site.disturbed_at = max(site.disturbed_at, self._life.loop.now)
+        site.disturbed_at, site.has_bucket_excuse = max(site.disturbed_at, self._life.loop.now), True
 
-    def _note_request(self, method: str, path: str, has_effect: bool) -> None:
-        host = PROCESS.get()
-        host.requests += 1
-        if (meter := _METER.get()) is not None:
+    def _note_request(self, request: Request, refusal: Refusal | None) -> None:
+        """Count the requests that the product has chosen to send, and the segments that they read."""
+        path = request.path
+        if refusal is not None and refusal == self._life.bucket.store.throttled:
+            self._life.reach("throttled request")
+        if request.is_extra:
+            return
+        PROCESS.get().requests += 1
+        if refusal is None and (meter := _METER.get()) is not None:  # a retry takes the place of a failed request
             meter.requests += 1
             if path.endswith(".gz") and "/segments/" in path and path in self._life.bucket.objects:
                 meter.segments.add(path)
-        if method == "PUT" and has_effect:
-            self._uploads += 1
-            self._check_upload(host.site, path)
+
+    def _note_upload(self, path: str) -> None:
+        self._uploads += 1
+        self._check_upload(PROCESS.get().site, path)
+
+    def check_log(self, host: Host, message: str) -> None:
+        if re.search(r"the bucket \S+ at http", message) and not host.site.has_bucket_excuse:
+            self._life.fail("STORE", f"{host.name} logs: {message}")
 
     def _check_upload(self, site: Site, path: str) -> None:
         life, prefix = self._life, path.partition("/")[0]
@@ -117,7 +132,7 @@ class Oracles:
         uploads, (known_at, before) = self._uploads, self._restored.get(prefix, (-1, {}))
         if known_at == uploads:
             return before
-        source, chain = self._life.bucket.read(prefix, self._life.genesis_hash), dict[int, str]()
+        source, chain = read_prefix(self._life.bucket, prefix, self._life.genesis_hash), dict[int, str]()
         try:
             if await source.tip() is not None:
                 height = (await check_restorable(source)).height

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import logging
 import random
 import sys
@@ -16,8 +17,10 @@ import pytest
 from agentworld_client.bucket import layout
 from agentworld_node.lease import loop as lease_loop
 from tests.simulation.command import Outcome, PlantedBug
+from tests.simulation.nodes.backups.library import Client
 from tests.simulation.nodes.backups.life import Life
 from tests.simulation.nodes.backups.steps import STEPS, Scenario
+from tests.simulation.nodes.backups.stores import LENIENT, Store, draw_store
 from tests.simulation.nodes.loop import PROCESS, SimulatedLoop
 from tests.simulation.nodes.runner import MEMORY
 from tests.simulation.nodes.scenario import draw_weights
@@ -47,6 +50,8 @@ class Logs(logging.Handler):
         host.log.append(record.getMessage())
         if record.levelno >= self._shown_level:
             self._life.note(host.name, "logs", record.getMessage())
+        if record.levelno >= logging.WARNING:
+            self._life.oracles.check_log(host, record.getMessage())
         if record.levelno >= logging.ERROR and record.exc_info:
             self._life.fail("RUNS", f"{host.name} logs: {record.getMessage()}: {record.exc_info[1]!r}")
 
@@ -63,13 +68,15 @@ def draw(rng: random.Random, bug: Bug | None) -> Scenario:
     )
 
 
-def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0) -> Outcome:
+def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, store: Store | None = None) -> Outcome:
     """Run one life in a temporary directory. With ``trace``, the history has all that the nodes log."""
     scenario, loop = draw(random.Random(f"{seed}/scenario"), bug), SimulatedLoop(random.Random(f"{seed}/loop"))
+    store = store or (LENIENT if bug else draw_store(random.Random(f"{seed}/store")))
+    scenario = dataclasses.replace(scenario, store=store)
 
     async def live(folder: Path) -> Life:
         life, root = Life(seed, scenario, folder, loop), logging.getLogger()
-        patch.setattr("obstore.store.S3Store", life.bucket.connect)
+        patch.setattr("obstore.store.S3Store", functools.partial(Client, life.bucket.objects, life.bucket))
         patch.setattr(lease_loop, "FileLeaseStore", lambda _path: PROCESS.get().site.lease)
         patch.setattr(root, "handlers", [Logs(life, level=logging.INFO if trace else logging.WARNING)])
         level = root.level

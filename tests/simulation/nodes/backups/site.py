@@ -135,6 +135,8 @@ class Site:
         self.acknowledged = 0
         self.disturbed_at = math.inf
         """The last time at which the site did not run, changed its bucket, or had a request fail."""
+        self.has_bucket_excuse = False
+        """Whether an outage or a freeze may have made a request fail for good."""
         self._run, self._edits = 0, itertools.count(1)
 
     def __str__(self) -> str:

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_node.backup.ownership import POLL_SECONDS, TAKEOVER_SECONDS
 from agentworld_node.ledger.archive_import import import_world
+from tests.simulation.nodes.backups.library import read_prefix
 from tests.simulation.nodes.backups.site import Site, spec_of
+from tests.simulation.nodes.backups.stores import LENIENT, Store
 
 if TYPE_CHECKING:
     from tests.simulation.nodes.backups.life import Life
@@ -77,7 +79,7 @@ async def freeze(life: Life, site: Site) -> None:
         return
     hosts, seconds = site.hosts, life.draw.choice((20, 100, TAKEOVER_SECONDS + 60))
     life.note(site.name, "freezes", f"for {seconds} s")
-    site.disturbed_at = math.inf
+    site.disturbed_at, site.has_bucket_excuse = math.inf, True
     for host in hosts:
         host.pause()
 
@@ -168,7 +170,7 @@ async def _restore(
         if life.draw.random() < 0.5:
             _limit_space(life, restored, life.draw.choice(SMALL_SPACE_BYTES))
     else:
-        source, data = life.bucket.read(location, life.genesis_hash), restored.data(life.material.names[0])
+        source, data = read_prefix(life.bucket, location, life.genesis_hash), restored.data(life.material.names[0])
         await import_world(source, data, work_dir=restored.folder / "import", origin="the bucket", up_to=height)
     await start(life, restored)
 
@@ -255,3 +257,4 @@ class Scenario:
     validators: int = 1
     first_blocks: int = 60
     writes_segments: bool = True
+    store: Store = LENIENT

@@ -11,6 +11,7 @@ from tests.simulation.hash_seeds import outputs_by_hash_seed
 from tests.simulation.nodes.backups.bugs import BUGS, SIMULATOR
 from tests.simulation.nodes.backups.runner import Bug, simulate
 from tests.simulation.nodes.backups.steps import STEPS
+from tests.simulation.nodes.backups.stores import LENIENT, Store
 
 LIVES = 12
 REACHED = (
@@ -23,13 +24,14 @@ REACHED = (
     "objection to a return",
     "pruning in the bucket",
     "stop with a takeover",
+    "throttled request",
     "verification in the bucket",
     *(f"step {name}" for name in STEPS),
 )
 
 
-def check_seed(seed: int) -> Counter[str]:
-    run = simulate(seed)
+def check_seed(seed: int, store: Store | None = None) -> Counter[str]:
+    run = simulate(seed, store=store)
     if run.violation is not None:
         pytest.fail("\n".join([run.violation, *run.lines, SIMULATOR.repeat_command(seed)]), pytrace=False)
     return run.reached
@@ -49,7 +51,7 @@ def test_new_lives_violate_no_oracle(new_seed: int) -> None:
 
 @pytest.mark.slow
 def test_an_outage_at_the_start_does_not_make_a_pruning_copy_fetch_its_history() -> None:
-    check_seed(3752786358)
+    check_seed(3752786358, LENIENT)
 
 
 @pytest.mark.long
