@@ -71,8 +71,9 @@ def draw(rng: random.Random, bug: Bug | None) -> Scenario:
 def simulate(seed: int, bug: Bug | None = None, *, trace: int = 0, store: Store | None = None) -> Outcome:
     """Run one life in a temporary directory. With ``trace``, the history has all that the nodes log."""
     scenario, loop = draw(random.Random(f"{seed}/scenario"), bug), SimulatedLoop(random.Random(f"{seed}/loop"))
-    store = store or (LENIENT if bug else draw_store(random.Random(f"{seed}/store")))
-    scenario = dataclasses.replace(scenario, store=store)
+    # A world without segments overwrites its index, so it cannot use a bucket that forbids that.
+    drawn = draw_store(random.Random(f"{seed}/store"), must_overwrite=not scenario.writes_segments)
+    scenario = dataclasses.replace(scenario, store=store or (LENIENT if bug else drawn))
 
     async def live(folder: Path) -> Life:
         life, root = Life(seed, scenario, folder, loop), logging.getLogger()

@@ -89,9 +89,9 @@ STORES = (
 )
 
 
-def draw_store(rng: random.Random) -> Store:
+def draw_store(rng: random.Random, *, must_overwrite: bool) -> Store:
     """Choose a store. Only some of its buckets throttle, have keys that expire, or return short pages."""
-    store = rng.choice(STORES)
+    store = rng.choice([item for item in STORES if not (must_overwrite and (item.overwrite or item.without_condition))])
     return dataclasses.replace(
         store,
         throttled=rng.choice((store.throttled, None)),
