@@ -78,4 +78,5 @@ def started(folder: Path, *options: str | Path) -> Iterator[str]:
         subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach", *options], check=True, timeout=300)
         yield json.loads((folder / "supervisor.json").read_text())["gateway"]
     finally:
-        subprocess.run([*command, "down", "--data", folder], check=True, timeout=300)
+        # An unpacked world is a copy, and its bucket may not be served.
+        subprocess.run([*command, "down", "--data", folder, "--skip-takeover"], check=True, timeout=300)

@@ -43,7 +43,7 @@ class Restored:
         return (await run_json("verify", "--bucket", *self.bucket))["height"]
 
 
-async def down(local: LocalWorld, *words: str, interrupts: bool = False) -> tuple[str, str]:
+async def down(local: LocalWorld, *words: str, interrupts: bool = False, exit_code: int = 0) -> tuple[str, str]:
     """Run `agentworld down`, and return its first notice and the problem of the bucket."""
     command = [*CLI, "down", "--data", str(local.data), "-o", "json", *words]
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
@@ -51,7 +51,7 @@ async def down(local: LocalWorld, *words: str, interrupts: bool = False) -> tupl
     if interrupts:
         process.send_signal(signal.SIGINT)
     output, errors = await process.communicate()
-    assert process.returncode == 0, errors
+    assert process.returncode == exit_code, errors
     await local.ended()
     return notice.decode(), json.loads(output)["bucket_problem"]
 
@@ -85,6 +85,14 @@ async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(w
     await worlds.copy.down()  # a second signal
     assert lacks in " ".join((await worlds.copy.ended()).split())
     assert await worlds.bucket_height() == saved
+
+
+async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path: Path) -> None:
+    async with Restored(tmp_path, free_port()).original as local:
+        await local.up()
+        await register(local, "first")
+        _, problem = await down(local, exit_code=1)
+    assert "is unreachable" in problem
 
 
 async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds: Restored) -> None:

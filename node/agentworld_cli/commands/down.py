@@ -25,13 +25,17 @@ async def down(
     world: RunningWorld = None,
     data: Data = None,
     skip_takeover: Annotated[
-        bool, typer.Option("--skip-takeover", help="After a drill: stop without taking over the backup.")
+        bool,
+        typer.Option(
+            "--skip-takeover", help="After a drill: do not take over the backup, and accept that it lacks blocks."
+        ),
     ] = False,
 ) -> Answer:
     """Stop a world that runs on this machine.
 
     Its data is kept, and `agentworld up` resumes it. A restored or copied world with new blocks first takes over the
-    backup and uploads them, which takes up to three minutes.
+    backup and uploads them, which takes up to three minutes. If the bucket lacks blocks afterwards, the world is
+    stopped all the same, and the exit code is 1.
 
     Examples:
         agentworld down
@@ -39,8 +43,10 @@ async def down(
     """
     world_dir = world_dir_by_name(world, data, prefer_running=True) if world else data or only_running_world_dir()
     message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
-    log_sizes, takeover = measure_logs(world_dir), asyncio.Event()
-    if not await _stop(world_dir, takeover, skip_takeover=skip_takeover):
+    log_sizes, takeover, skipped = measure_logs(world_dir), asyncio.Event(), asyncio.Event()
+    if skip_takeover:
+        skipped.set()
+    if not await _stop(world_dir, takeover, skipped=skipped):
         message = "stopped; the world's data directory had been deleted, so none of its data remains"
     if bucket_problem := find_backup_problem(world_dir, log_sizes):
         message = f"{message}\n{describe_kept_data(bucket_problem)}"
@@ -49,11 +55,12 @@ async def down(
     if needs_bucket := WorldDir(world_dir).restore_source() is not None:
         message = f"{message}\nkeep the bucket of the restore: the data directory does not have the whole history yet"
     result = {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}
-    return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message))
+    exit_code = 1 if bucket_problem and not skipped.is_set() else 0
+    return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message), exit_code=exit_code)
 
 
-async def _stop(world_dir: Path, takeover: asyncio.Event, *, skip_takeover: bool) -> bool:
-    """Run ``stop_world``. Once it announces a takeover, set ``takeover``, and let Ctrl-C skip the wait."""
+async def _stop(world_dir: Path, takeover: asyncio.Event, *, skipped: asyncio.Event) -> bool:
+    """Run ``stop_world``. Once it announces a takeover, set ``takeover``, and let Ctrl-C set ``skipped``."""
     loop = asyncio.get_running_loop()
 
     def announce(note: str) -> None:
@@ -61,9 +68,10 @@ async def _stop(world_dir: Path, takeover: asyncio.Event, *, skip_takeover: bool
         takeover.set()
         errors.print(note)
 
-    stopping = asyncio.create_task(stop_world(world_dir, skip_takeover=skip_takeover, on_takeover=announce))
+    stopping = asyncio.create_task(stop_world(world_dir, skip_takeover=skipped.is_set(), on_takeover=announce))
     await asyncio.wait([stopping])
     if not stopping.cancelled():
         return stopping.result()
     loop.remove_signal_handler(signal.SIGINT)
+    skipped.set()
     return await stop_world(world_dir, skip_takeover=True) if is_running(world_dir) else True

@@ -33,8 +33,8 @@ from agentworld_client.bucket.owners import (
     read_owners,
     standing_of,
 )
-from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.progress import limit_retries
+from agentworld_client.bucket.segment_reader import UNREADABLE
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable

@@ -119,7 +119,8 @@ async def site(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
         return request
 
     for name, method in inspect.getmembers(ObjectStore, inspect.iscoroutinefunction):
-        monkeypatch.setattr(ObjectStore, name, gated(method))
+        if not name.startswith("_"):  # the store would retry an error inside a request
+            monkeypatch.setattr(ObjectStore, name, gated(method))
     monkeypatch.setattr(
         "obstore.store.S3Store", lambda *_, prefix, **__: site.prefixes[prefix.startswith(OTHER.prefix)].objects
     )
