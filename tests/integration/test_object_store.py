@@ -70,6 +70,20 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(
         assert KEY not in local.logs()
 
 
+async def test_server_accepts_the_signature_of_a_lenient_listing(tmp_path: Path, port: int) -> None:
+    endpoint, secret = f"http://127.0.0.1:{port}", SecretName(name="s3")
+    spec = ObjectStoreSpec(bucket="worlds", endpoint=endpoint, prefix="a b+ü", secret_ref=secret)
+    with (
+        serving(tmp_path, port),
+        open_store(spec, lambda entry: SECRET["stringData"][entry.key].encode(), "aurora") as bucket,
+    ):
+        await bucket.put("x/1", b"data")
+        await bucket.put("x/2", b"data")
+        bucket._store = bucket._lenient_listing  # these servers cannot store a name that would select it
+        assert await bucket.sizes_after("x", "x/1") == {"x/2": 4}
+        assert await bucket.folders() == ["x"]
+
+
 async def check_keys(port: int, folder: Path, bundle: BlockBundle) -> None:
     """Check that the correct credentials can read the bucket, and that wrong ones or a missing bucket are explained."""
     spec = ObjectStoreSpec(

@@ -38,11 +38,11 @@ def locked(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> Bucket:
     """Provide a bucket that forbids overwriting."""
     upload, lock = bucket._upload, asyncio.Lock()
 
-    async def upload_once(name: str, data: bytes) -> None:
+    async def upload_once(name: str, data: bytes, **options: bool) -> None:
         async with lock:
             if await bucket.exists(name):
                 raise PermissionError("status code: 403")
-            await upload(name, data)
+            await upload(name, data, **options)
 
     monkeypatch.setattr(bucket, "_upload", upload_once)
     return bucket
