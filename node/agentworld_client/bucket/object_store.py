@@ -320,7 +320,7 @@ class ObjectStore:
 
     async def _pages(self, folder: str, *, after: str = "") -> AsyncIterator[list[tuple[str, int]]]:
         """Yield the names and sizes in a folder. After an error, continue at the last name if the store sorts them."""
-        stream: AsyncIterator[Any] | None = None
+        stream: Any = None
         position, is_sorted = after, True
 
         async def next_page(lister: S3Store | LenientListing) -> Any:
