@@ -70,6 +70,7 @@ class SegmentReader:
         self._decoded: dict[SegmentName, tuple[tuple[PackedBlock, ...], int]] = {}
         self._downloaded: dict[SegmentName, bytes] = {}
         self._locks = WeakValueDictionary[SegmentName, asyncio.Lock]()
+        self._page_locks = WeakValueDictionary[int, asyncio.Lock]()
 
     async def end(self) -> tuple[Head | None, list[SegmentName]]:
         """Return the head and the segments of the last page. If they end before the head, segments are lost."""
@@ -153,7 +154,13 @@ class SegmentReader:
 
         Raises one of ``UNREADABLE`` if all segments with that height are unreadable.
         """
-        known = list(self._pages.get(first_on_page(start), ()))
+        page = first_on_page(start)
+        # The blobs of a batch are requested concurrently. Without the lock, each would list the page.
+        async with self._page_locks.setdefault(page, asyncio.Lock()):
+            is_new = page not in self._pages
+            known = await self.names(start) if is_new else list(self._pages[page])
+        if is_new:
+            return await self._blocks_among(known, start, read_ahead=read_ahead)
         try:
             if blocks := await self._blocks_among(known, start, read_ahead=read_ahead):
                 return blocks

@@ -18,7 +18,7 @@ import math
 import time
 from collections.abc import Callable
 
-from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore, explained_errors
 from agentworld_client.bucket.owners import (
     CLAIM,
     OBJECTION,
@@ -110,6 +110,7 @@ class _View:
     inherited_height: int | None = None
     has_signaled: bool = False
     waited_seconds: float = 0.0
+    has_tried_takeover: bool = False
     has_foreign_blocks: bool = False
     bucket_height: int = 0
     """The last height in the bucket, when a candidate has last read it."""
@@ -393,8 +394,21 @@ class BucketOwnership:
             view.waited_seconds += elapsed
         # An original without an instance id uploads without objecting.
         if view.waited_seconds >= TAKEOVER_SECONDS and await self._compare_blocks(store, view):
-            with limit_retries(TICK_SECONDS):  # a later attempt must first look for a new objection
+            await self._take_over(store, view, claim_id)
+
+    async def _take_over(self, store: ObjectStore, view: _View, claim_id: str) -> None:
+        """Write the owner's record. The retry is left to the next look, which first checks for a new objection."""
+        assert view.bucket.spec is not None
+        try:
+            with explained_errors(view.bucket.spec, field=self.bucket.field), limit_retries(TICK_SECONDS):
                 await self._write(store, view, OWNER, claim_id, height=view.bucket_height)
+        except NotAvailable as error:
+            if view.has_tried_takeover:
+                raise
+            view.has_tried_takeover = True  # a few seconds of throttling are no failure of the bucket
+            log.info("repeating the takeover at the next look: %s", error)
+        else:
+            view.has_tried_takeover = False
             log.info("taking over the backup after block %d, because no owner has objected", view.bucket_height)
 
     async def _compare_blocks(self, store: ObjectStore, view: _View) -> bool:
