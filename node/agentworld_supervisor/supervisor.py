@@ -184,6 +184,11 @@ class Supervisor:
         self._stopping.set()
         self._wake.set()
 
+    @property
+    def has_failed_to_back_up(self) -> bool:
+        """Whether the stop has left blocks out of the bucket, and the user has not accepted that."""
+        return bool(self.backup_problem) and not self._skips_takeover
+
     def interrupt(self) -> None:
         """Handle SIGINT or SIGTERM. The second signal skips the takeover of the backup."""
         self.stop(skip_takeover=self._stopping.is_set())

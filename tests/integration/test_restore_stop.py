@@ -53,6 +53,7 @@ async def down(local: LocalWorld, *words: str, interrupts: bool = False, exit_co
     output, errors = await process.communicate()
     assert process.returncode == exit_code, errors
     await local.ended()
+    assert local.exit_code == exit_code
     return notice.decode(), json.loads(output)["bucket_problem"]
 
 
@@ -84,6 +85,7 @@ async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(w
     await worlds.copy.up()
     await worlds.copy.down()  # a second signal
     assert lacks in " ".join((await worlds.copy.ended()).split())
+    assert worlds.copy.exit_code == 0
     assert await worlds.bucket_height() == saved
 
 

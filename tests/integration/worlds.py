@@ -136,6 +136,11 @@ class LocalWorld:
         await asyncio.to_thread(self._supervisor.wait, SECONDS)
         return self._out.read_text()
 
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code of `agentworld up`, or None while it runs."""
+        return self._supervisor.returncode
+
     def kill_supervisor(self) -> None:
         """Kill only the supervisor, with SIGKILL."""
         assert self._supervisor is not None

@@ -19,7 +19,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_cli.app import app, command
+from agentworld_cli.app import FAILED, app, command
 from agentworld_cli.dev.event_lines import print_message
 from agentworld_cli.dev.session import POLL_SECONDS, WatchedFile, open_session
 from agentworld_cli.dev.target import choose_target, dev_world_dir, dev_world_name
@@ -294,6 +294,8 @@ async def _run_dev_world(
             f"to run it in the background: agentworld up --detach {world_arguments(world_dir)}"
         )
         print_message(output, {"world": name, "stopped": True}, message)
+    if supervisor.has_failed_to_back_up:
+        raise typer.Exit(FAILED)
 
 
 async def print_share_links(gateway: str, sources: Sequence[WatchedFile]) -> None:

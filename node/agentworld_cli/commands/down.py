@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from agentworld_cli.app import Answer, app, command
+from agentworld_cli.app import FAILED, Answer, app, command
 from agentworld_cli.formats import print_line
 from agentworld_cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_cli.options import Data, RunningWorld
@@ -55,7 +55,7 @@ async def down(
     if needs_bucket := WorldDir(world_dir).restore_source() is not None:
         message = f"{message}\nkeep the bucket of the restore: the data directory does not have the whole history yet"
     result = {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}
-    exit_code = 1 if bucket_problem and not skipped.is_set() else 0
+    exit_code = FAILED if bucket_problem and not skipped.is_set() else 0
     return Answer({**result, "bucket_needed": needs_bucket}, lambda: print_line(message), exit_code=exit_code)
 
 

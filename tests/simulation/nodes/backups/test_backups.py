@@ -54,6 +54,11 @@ def test_an_outage_at_the_start_does_not_make_a_pruning_copy_fetch_its_history()
     check_seed(3752786358, LENIENT)
 
 
+@pytest.mark.slow
+def test_concurrent_reads_of_a_backfill_list_their_page_once() -> None:
+    check_seed(910088, LENIENT)
+
+
 @pytest.mark.long
 def test_every_step_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
