@@ -106,7 +106,9 @@ def parse_owners(paths: Iterable[str]) -> Owners:
 
 async def read_owners(store: ObjectStore, genesis_hash: str) -> Owners:
     """List the records of the world with this genesis hash."""
-    return parse_owners(await store.sizes(f"{genesis_hash}/owners", limit=MAX_RECORDS))
+    folder = f"{genesis_hash}/owners"
+    paths = await store.sizes(folder, limit=MAX_RECORDS)
+    return parse_owners(path for path in paths if path.rpartition("/")[0] == folder)
 
 
 class Standing(enum.Enum):

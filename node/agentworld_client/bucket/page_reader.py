@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 from agentworld_client.bucket.layout import (
     DAMAGED_OBJECT_REMEDY,
     PAGE_ROWS,
     ROW_BYTES,
     Row,
     first_on_page,
-    head_name,
     page_name,
     read_page,
 )
@@ -35,9 +36,8 @@ class PageReader:
         """Return the names of the next pages from the page with this number on."""
         folder = f"{self._genesis_hash}/blocks"
         listing = await self._store.sizes_after(folder, f"{folder}/{page * PAGE_ROWS:012d}")
-        return [
-            name for name in listing if name != head_name(self._genesis_hash) and name.rpartition("/")[2].isdecimal()
-        ]
+        names = (name for name in listing if re.fullmatch(f"{folder}/[0-9]{{12}}", name))
+        return [name for name in names if name == page_name(self._genesis_hash, int(name[-12:]))]
 
     async def _last_page(self) -> str | None:
         """Return the name of the last page. A binary search avoids listing all pages of an old world."""

@@ -50,7 +50,8 @@ SMALL_BLOCK_BYTES = 32 * 1024
 MAX_RESULT_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 """The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
-_OWN_NAME = re.compile(r"[0-9a-f]+|[^.]\S*\.age")
+_DOCUMENT_NAMES = {"directories": "[0-9]{6,7}", "revocations": "[0-9a-f]{32}", "keys": r"[0-9]+-[0-9a-f]+\.age"}
+_WORLD_FOLDERS = {"blobs", "blocks", "owners", "segments", *_DOCUMENT_NAMES}
 MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
 """The download limit for all revocations together. Key backups and invalid directories each have the same."""
 MAX_DESCRIBED_WORLDS = 32
@@ -98,6 +99,8 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
     and ``wanted`` is None, and NotFound if there is no such world.
     """
     hashes = await list_worlds(store)
+    if len(hashes) > 1 and wanted is None:  # another program may name its folders by hashes too
+        hashes = [name for name in hashes if await _has_world_folders(store, name)]
     if wanted in hashes or (len(hashes) == 1 and wanted is None):
         return wanted or hashes[0]
     if len(hashes) > 1 and wanted is None:
@@ -107,6 +110,10 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
         )
     remedy = "check the bucket name, the prefix and the world name"
     raise NotFound("does not contain this world", field="bucket", value=wanted, remedy=remedy)
+
+
+async def _has_world_folders(store: ObjectStore, genesis_hash: str) -> bool:
+    return any(folder.rpartition("/")[2] in _WORLD_FOLDERS for folder in await store.folders(genesis_hash))
 
 
 class BucketSource:
@@ -374,8 +381,9 @@ class BucketSource:
 
     async def _list(self, folder: str) -> dict[str, int]:
         """Return the sizes of our objects under one of the world's prefixes, without copies such as ``NAME.bak``."""
-        sizes = await self._store.sizes(f"{self.genesis_hash}/{folder}")
-        return {name: sizes[name] for name in sizes if _OWN_NAME.fullmatch(replaced_name(name).rpartition("/")[2])}
+        path = f"{self.genesis_hash}/{folder}"
+        sizes, own_name = await self._store.sizes(path), re.compile(f"{path}/{_DOCUMENT_NAMES[folder]}")
+        return {name: sizes[name] for name in sizes if own_name.fullmatch(replaced_name(name))}
 
     async def _download(self, sizes: Mapping[str, int]) -> AsyncIterator[tuple[str, bytes]]:
         async def get(name: str) -> tuple[str, bytes | None]:

@@ -13,6 +13,7 @@ from agentworld_client.bucket import layout, page_reader
 from agentworld_client.bucket import source as bucket_source
 from agentworld_client.bucket.layout import ROW_BYTES, page_name, read_page
 from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.owners import Owners, read_owners
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.errors import InvalidField, NotFound, TooLarge
@@ -194,8 +195,8 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
     monkeypatch.setattr(bucket_source, "MAX_DOCUMENTS_BYTES", 1000)
     source = BucketSource(store, GENESIS)
     for number in range(20):
-        await store.put(f"{GENESIS}/keys/{number:02d}.age", b"%02d" % number + b"x" * 98)
-        await store.put(f"{GENESIS}/revocations/{number:02d}", b"x" * 100)
+        await store.put(f"{GENESIS}/keys/{100 + number:015d}-ab.age", b"%02d" % number + b"x" * 98)
+        await store.put(f"{GENESIS}/revocations/{number:032d}", b"x" * 100)
     copies = await source.sealed_keys()
     assert [copy[:2] for copy in copies] == [b"%02d" % number for number in range(19, 9, -1)]
     for number in range(9):
@@ -207,9 +208,25 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
     assert str(caught.value) == text_snapshot
 
 
-async def test_copies_and_metadata_in_a_bucket_are_ignored(store: ObjectStore) -> None:
-    for folder in ("blocks", "keys"):
-        for name in ("000000000001.bak", "._000000000001", ".DS_Store"):
-            await store.put(f"{GENESIS}/{folder}/{name}", b"not ours")
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("000000000001.bak", "._000000000001", ".DS_Store", "2027", "added", "notes.age", "1-ab (1).age"),
+        *("\u0663" * 12, "9" * 20, "old/000000000001", "old/000002", "old/1-ab.age", f"old/{'ab' * 16}"),
+        "old/owner_a_ab_1_1_1",
+    ],
+)
+async def test_copies_and_metadata_in_a_bucket_are_ignored(store: ObjectStore, name: str) -> None:
+    for folder in ("blocks", "keys", "directories", "revocations", "owners"):
+        await store.put(f"{GENESIS}/{folder}/{name}", b"not ours")
     source = bucket_source.BucketSource(store, GENESIS)
     assert (await source.tip(), await source.sealed_keys()) == (None, [])
+    assert await source.documents("directories") == await source.documents("revocations") == {}
+    assert await read_owners(store, GENESIS) == Owners()
+
+
+@pytest.mark.parametrize("name", ["README.txt", "layers/1"])
+async def test_a_foreign_folder_that_is_named_by_a_hash_is_no_second_world(store: ObjectStore, name: str) -> None:
+    await node(store, 1).append_through(1)
+    await store.put(f"{'cd' * 32}/{name}", b"not ours")
+    assert await find_genesis(store) == GENESIS
