@@ -357,9 +357,9 @@ class ObjectStore:
         while True:
             try:
                 result = await request()
-            except (BaseError, OSError) as error:
+            except (BaseError, OSError, WorkloadIdentityError) as error:
                 failure, failures = diagnose(error).failure, failures + 1
-                if failure is not Failure.UNREACHABLE and find_codes(error):
+                if failure is Failure.TEMPORARY or (failure is not Failure.UNREACHABLE and find_codes(error)):
                     self._traits.answers = True
                 if failure not in (Failure.TEMPORARY, Failure.UNREACHABLE) or isinstance(error, _Silence):
                     raise

@@ -57,7 +57,7 @@ _DIAGNOSES = (
     ),
     Diagnosis(
         r"<Code>[\w.]*(SlowDown|Throttl|RequestTimeout|OperationAborted|ConditionalRequestConflict|KMSInternal)"
-        r"|status code: (408|429)",
+        r"|<Code>IncompleteBody|status code: (408|429)|the token service is currently unavailable",
         _UNAVAILABLE,
         _SEE_LOGS,
         Failure.TEMPORARY,

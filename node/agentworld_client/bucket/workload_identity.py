@@ -31,6 +31,8 @@ TIMEOUT_SECONDS = 8.0
 MAX_RESPONSE_BYTES = 64 * 1024
 RENEW_BEFORE = datetime.timedelta(minutes=5)
 _ENDPOINT_REMEDY = f"check {ENDPOINT_VARIABLES[0]}, and allow connections to the token service"
+_UNAVAILABLE = "the token service is currently unavailable"  # the object store repeats its request after this text
+_TEMPORARY_CODES = re.compile(r"^(408|429|50[0234])|Throttl|RequestLimitExceeded|IDPCommunicationError")
 
 
 class WorkloadIdentityError(ValueError):
@@ -92,13 +94,16 @@ class WorkloadIdentity:
         except aiohttp.ClientSSLError:
             raise WorkloadIdentityError(f"the TLS connection to the token service failed; {_ENDPOINT_REMEDY}") from None
         except aiohttp.ClientError, TimeoutError, ValueError:
-            raise WorkloadIdentityError(f"the token service is unreachable; {_ENDPOINT_REMEDY}") from None
+            cause = "the token service is unreachable" if self._key is None else f"{_UNAVAILABLE} (no answer)"
+            raise WorkloadIdentityError(f"{cause}; {_ENDPOINT_REMEDY}") from None
 
 
 def _parse_response(status: int, body: str) -> TemporaryKey:
     """Return the key in a response of the token service. Errors never quote the body, which may echo the token."""
     if status != 200:
         codes = " ".join([str(status), *re.findall(r"<Code>(\w{1,64})<", body)[:1]])
+        if _TEMPORARY_CODES.search(codes):
+            raise WorkloadIdentityError(f"{_UNAVAILABLE} ({codes}); try again later")
         remedy = f"check {ROLE_VARIABLE}, and that the role trusts this ServiceAccount and the token's audience"
         raise WorkloadIdentityError(f"the token service issued no credentials ({codes}); {remedy}")
     values = {name: html.unescape(value).strip() for name, value in re.findall(r"<(\w+)>([^<]+)</", body)}

@@ -194,6 +194,7 @@ class Failing(SlowStore):
         "status code: 500",
         "status code: 429",
         "status code: 400 <Code>RequestTimeout</Code>",
+        "status code: 400 <Code>IncompleteBody</Code>",
         "status code: 409 <Code>ConditionalRequestConflict</Code>",
     ],
 )

@@ -5,11 +5,13 @@ from __future__ import annotations
 import datetime
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
+import aiohttp
 import pytest
 
 from agentworld_cli.bucket_restore import open_bucket
-from agentworld_client.bucket.object_store import open_store
+from agentworld_client.bucket.object_store import CONNECT_ATTEMPTS, open_store
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.trust_spec import CA_BUNDLE_FILE
@@ -81,6 +83,27 @@ async def test_failed_exchange_is_explained_without_the_token(cloud: Cloud, stat
         await use_bucket(cloud, cloud.ca)
     assert "first-token" not in str(caught.value)
     assert not cloud.requests
+
+
+@pytest.mark.parametrize("refusal", [(400, "Throttling"), (400, "IDPCommunicationError"), (503, ""), None])
+async def test_temporary_failure_of_the_token_service_is_retried(
+    cloud: Cloud, monkeypatch: pytest.MonkeyPatch, refusal: tuple[int, str] | None
+) -> None:
+    if refusal is None:  # the connection fails during a renewal
+        cloud.lifetime = datetime.timedelta(minutes=1)
+        await use_bucket(cloud, cloud.ca)
+    failures, post = [refusal] * (CONNECT_ATTEMPTS + 1), aiohttp.ClientSession.post
+
+    def failing_post(*arguments: Any, **options: Any) -> Any:
+        if failures and refusal is None:
+            raise aiohttp.ClientConnectionError(failures.pop())
+        cloud.refusal = (refusal[0], f"<Code>{failures.pop()[1]}</Code>") if failures else None
+        return post(*arguments, **options)
+
+    monkeypatch.setattr(aiohttp.ClientSession, "post", failing_post)
+    monkeypatch.setattr("agentworld_client.bucket.object_store.FIRST_PAUSE_SECONDS", 0.001)
+    await use_bucket(cloud, cloud.ca)
+    assert not failures
 
 
 @pytest.mark.parametrize(
