@@ -1,4 +1,4 @@
-"""A gateway as the source of a long read, such as a verification or an export."""
+"""A gateway as the counterpart of a long command, such as a verification or an export."""
 
 from __future__ import annotations
 

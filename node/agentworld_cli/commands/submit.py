@@ -25,6 +25,7 @@ from agentworld_client.connection.exactly_once import find_unknown_outcome, late
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.gateway import GatewayClient, find_key
+from agentworld_client.gateway_source import GatewaySource
 from agentworld_client.identity.key_lookup import attach_key_ring, has_other_keys, is_wrong_key, key_ring_of
 from agentworld_client.identity.key_rings import open_key_ring
 from agentworld_client.identity.player_requests import WRONG_KEY_REMEDY
@@ -113,7 +114,7 @@ async def submit(
             "is missing; specify an action kind such as agent.register, or --file", param_hint="KIND"
         )
     requested = _collect_actions(words or [], file or [])
-    async with GatewayClient(gateway) as client:
+    async with GatewaySource(gateway) if file else GatewayClient(gateway) as client:
         world = await identify_world(client)
         requested = await _convert_and_validate(client, requested, may_be_repeated=nonce is not None)
         me = ConnectedAgent(client, await open_agent(client, agent or default_agent_id(world), world=world, ring=ring))

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 
 import pytest
 from aiohttp import web
 
 from agentworld.sources import open_source
+from agentworld_cli.commands.submit import submit
 from agentworld_client.connection.transport import RESTART_SECONDS
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
@@ -56,3 +58,13 @@ async def test_a_source_gives_up(answers, seconds):
         with pytest.raises((GatewayError, GatewayUnreachable)):
             await source.status()
     assert now() - started_at == pytest.approx(seconds, abs=3)
+
+
+async def test_the_actions_of_a_file_wait_for_a_restart(tmp_path):
+    (tmp_path / "actions").write_text('{"kind": "agent.move", "payload": {"to": [1, 1]}}')
+    now = asyncio.get_running_loop().time
+    async with scripted(hang_up, worlds=WORLDS) as gateway:
+        started_at = now()
+        with pytest.raises(GatewayUnreachable):
+            await inspect.unwrap(submit)(context=None, file=[tmp_path / "actions"], agent="ada", gateway=gateway.url)
+    assert now() - started_at == pytest.approx(RESTART_SECONDS, abs=3)
