@@ -11,7 +11,9 @@ from __future__ import annotations
 import base64
 import contextlib
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
+import logging
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_cli.kubectl.runner import HTTP_PORT, Kubectl
@@ -25,8 +27,13 @@ from agentworld_client.access.credentials import (
 )
 from agentworld_core.access import InternalKey, Role
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import NotAvailable, NotFound, Unauthorized
+from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, Unauthorized
 from agentworld_util.secret_files import parse_token
+
+log = logging.getLogger(__name__)
+
+_RENEWAL_SECONDS = 1.0
+_EXIT_SECONDS = 5.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,8 +54,12 @@ class PodAccess:
 def choose_pod(pods: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     """Return a ready pod, or else a running one, and among these a gateway. Return None if no pod is running."""
     running = [pod for pod in pods if has_pod_condition(pod, "Ready")] or [pod for pod in pods if is_pod_running(pod)]
-    gateways = [pod for pod in running if pod["metadata"]["labels"].get("app.kubernetes.io/component") == "gateway"]
-    return next(iter(gateways or running), None)
+    return next(filter(is_gateway, running), next(iter(running), None))
+
+
+def is_gateway(pod: Mapping[str, Any]) -> bool:
+    """Return whether a pod is a gateway, whose successor may have another name."""
+    return bool(pod["metadata"]["labels"].get("app.kubernetes.io/component") == "gateway")
 
 
 def find_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
@@ -74,15 +85,39 @@ def find_client_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[
 
 
 @contextlib.contextmanager
-def connect_to_pod(kubectl: Kubectl, access: PodAccess) -> Iterator[str]:
-    """Forward a local port to a pod, and yield its URL. The clients of this process present the credentials there."""
+def connect_to_pod(
+    kubectl: Kubectl, access: PodAccess, *, find_successor: Callable[[], str] | None = None
+) -> Iterator[str]:
+    """Forward a local port to a pod, and yield its URL. The clients of this process present the credentials there.
+
+    Whenever the forward ends, as it does with its pod, it is renewed to the pod that ``find_successor`` names.
+    """
+    is_done = threading.Event()
+
+    def renew(find_pod: Callable[[], str]) -> None:
+        current = forward
+        with contextlib.ExitStack() as stack:
+            while not is_done.wait(_RENEWAL_SECONDS):
+                if current.process.poll() is not None:
+                    stack.close()
+                    try:
+                        renewal = kubectl.port_forward(find_pod(), access.port, from_port=forward.port)
+                        current = stack.enter_context(renewal)
+                    except AgentWorldError as error:
+                        log.debug("cannot renew the port forward yet: %s", error)
+
     with kubectl.port_forward(access.pod, access.port) as forward:
-        url = access.url(forward.port)
+        url, renewer = access.url(forward.port), threading.Thread(target=renew, args=(find_successor,), daemon=True)
         register_credentials(url, access.credentials)
+        if find_successor is not None:
+            renewer.start()
         try:
             yield url
         finally:
             register_credentials(url, Credentials())  # another program may listen on the port later
+            is_done.set()
+            if renewer.is_alive():
+                renewer.join(_EXIT_SECONDS)
 
 
 def _internal_port(pod: Mapping[str, Any]) -> int | None:

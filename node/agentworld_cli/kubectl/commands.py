@@ -29,7 +29,7 @@ from agentworld_cli.formats import Output, print_json, print_line
 from agentworld_cli.governance.draft_files import SAME_GENESIS_NOTE, write_draft
 from agentworld_cli.governance.signing_prompt import confirm, with_own_names
 from agentworld_cli.known_genesis import KnownGenesis, announce_genesis
-from agentworld_cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access
+from agentworld_cli.kubectl.access import choose_pod, connect_to_pod, find_access, find_client_access, is_gateway
 from agentworld_cli.kubectl.operator_liveness import missing_operator_warning
 from agentworld_cli.kubectl.runner import WORLDS, Kubectl
 from agentworld_cli.kubectl.sharing import share_world
@@ -180,7 +180,15 @@ def run(
     if access.note and output is not Output.json:
         errors.print(f"note: {access.note}")
     genesis = KnownGenesis(resource.get("status", {}).get("genesisHash", ""), "the World's status")
-    with connect_to_pod(kubectl, access) as url, _gateway_variables(url), announce_genesis(url, genesis):
+
+    def find_successor() -> str:
+        if node is not None or not is_gateway(pod):
+            return access.pod
+        gateways = list(filter(is_gateway, kubectl.read("pods", _node_selector(world))["items"]))
+        return str(_require_pod(kubectl, world, gateways)["metadata"]["name"])
+
+    connection = connect_to_pod(kubectl, access, find_successor=find_successor)
+    with connection as url, _gateway_variables(url), announce_genesis(url, genesis):
         # The command runs in this process, so that the credentials appear in no argument and no environment.
         app([*words, "--output=json"] if output is Output.json else words, prog_name="agentworld")
 

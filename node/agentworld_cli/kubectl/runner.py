@@ -107,9 +107,9 @@ class Kubectl:
         )
 
     @contextlib.contextmanager
-    def port_forward(self, pod: str, port: int = HTTP_PORT) -> Iterator[PortForward]:
-        """Forward a free local port to a port of a pod."""
-        arguments = ("port-forward", f"pod/{pod}", f":{port}", "--address=127.0.0.1")
+    def port_forward(self, pod: str, port: int = HTTP_PORT, *, from_port: int = 0) -> Iterator[PortForward]:
+        """Forward a local port, by default a free one, to a port of a pod."""
+        arguments = ("port-forward", f"pod/{pod}", f"{from_port or ''}:{port}", "--address=127.0.0.1")
         with tempfile.TemporaryFile("w+") as stderr_file, self.start(*arguments, stderr=stderr_file) as process:
             # kubectl prints a line for each connection, and would stop forwarding once the pipe is full.
             reader = threading.Thread(target=deque, args=(process.stdout, 0), daemon=True)

@@ -7,6 +7,7 @@ import base64
 import itertools
 import json
 import sys
+import time
 import tomllib
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -72,6 +73,8 @@ elif words[0] == "port-forward":
     port = found["internal_port" if words[2] == ":8081" else "port"]
     print(f"Forwarding from 127.0.0.1:{{port}} -> {{words[2][1:]}}", flush=True)
     time.sleep(found.get("forward_seconds", 60))
+    if found.get("after_forward"):
+        (home / "cluster.json").write_text(json.dumps({{**found, **found["after_forward"]}}))
     sys.exit("error: lost connection to pod")
 elif words[0] == "apply":
     (home / "applied.json").write_text(sys.stdin.read())
@@ -477,6 +480,28 @@ async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: 
     shown = (await asyncio.to_thread(cluster.invoke, "status")).output
     assert all(words in shown for words in ("party of commons", "validators 3/4"))
     assert ["bob-0", "Away"] in [line.split()[:2] for line in shown.splitlines()]
+
+
+@pytest.mark.slow
+def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def with_gateway(name: str) -> dict[str, Any]:
+        pods = [
+            {"metadata": {"name": pod, "labels": {"app.kubernetes.io/component": kind}}, "status": {"phase": "Running"}}
+            for pod, kind in (("aurora-0", "validator"), (name, "gateway"))
+        ]
+        return {"worlds.agentworld.dev": [world()], "pods": pods}
+
+    def long_command(*_: object, **__: object) -> None:
+        deadline = time.monotonic() + 30
+        while not any(call.startswith("port-forward pod/new 1:8080") for call in cluster.calls):
+            assert time.monotonic() < deadline, cluster.calls
+            time.sleep(0.02)
+
+    after = {"objects": with_gateway("new"), "forward_seconds": 60}
+    cluster.says |= {"objects": with_gateway("old"), "forward_seconds": 0, "after_forward": after}
+    monkeypatch.setattr(kubectl_commands, "app", long_command)
+    result = cluster.invoke("run", "aurora", "--", "verify")
+    assert result.exit_code == 0, result.output
 
 
 def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role() -> None:
