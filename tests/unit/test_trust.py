@@ -20,10 +20,13 @@ from cryptography import x509
 
 from agentworld.studies import openai_model
 from agentworld.studies.api_errors import ApiError
+from agentworld_client.bucket.lenient_listing import LenientListing
+from agentworld_client.bucket.object_store import explained_errors
 from agentworld_client.bucket.workload_identity import WorkloadIdentity, WorkloadIdentityError
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ServerCertificate
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_node.alerts import sinks
 from agentworld_node.lease.kubernetes import KubernetesLeases, KubernetesLeaseStore
 from agentworld_node.players.discovery import KeySource, load_keys
@@ -147,6 +150,13 @@ async def token_service(server: Server) -> None:
     await WorkloadIdentity("role", token_file, endpoint=server.url, session_name="s", ca_bundle="").current_key()
 
 
+async def bucket_listing(server: Server) -> None:
+    spec = ObjectStoreSpec(bucket="worlds", endpoint=server.url)
+    key = {"access_key_id": "a", "secret_access_key": "b", "token": None}
+    with explained_errors(spec):
+        await LenientListing(spec=spec, prefix="w", credential=lambda: key, ca_bundle="").list_with_delimiter_async("")
+
+
 async def model(server: Server) -> None:
     await openai_model.OpenAIModel("m", server.url, api_key="secret-key")({"messages": []})
 
@@ -162,7 +172,7 @@ async def model_proxy(server: Server) -> None:
 Client = Callable[[Server], Awaitable[None]]
 KUBERNETES_CLIENTS = [operator, watches, lease]
 GATEWAY_CLIENTS = [gateway, gateway_with_ca_file, gateway_with_session]
-OTHER_CLIENTS = [alert_sink, alert_proxy, issuer, token_service, model, model_proxy]
+OTHER_CLIENTS = [alert_sink, alert_proxy, issuer, token_service, bucket_listing, model, model_proxy]
 
 
 @pytest.mark.parametrize("client", KUBERNETES_CLIENTS + GATEWAY_CLIENTS + OTHER_CLIENTS)
@@ -216,6 +226,7 @@ CREATES_CLIENT = re.compile(
 KNOWN_SITES = {
     # These use apply_trust_policy.
     "agentworld/studies/openai_model.py": 2,
+    "agentworld_client/bucket/lenient_listing.py": 1,
     "agentworld_client/bucket/workload_identity.py": 1,
     "agentworld_client/connection/transport.py": 2,
     "agentworld_util/ca_bundle.py": 2,

@@ -95,6 +95,8 @@ class LenientListing:
                     body += part
                     if len(body) > MAX_PAGE_BYTES:
                         raise OSError("the listing is too large")
+        except aiohttp.ClientConnectorCertificateError:
+            raise OSError("InvalidCertificate") from None
         except aiohttp.ClientError, TimeoutError:
             raise OSError("HTTP error") from None
         text = body.decode(errors="replace")
