@@ -313,8 +313,11 @@ def _print_failure(error: AgentWorldError, output: Output) -> None:
 
 
 def _exit_code(error: AgentWorldError) -> int:
+    from agentworld_client.bucket.store_errors import BucketRefused
     from agentworld_client.errors import GatewayError, GatewayUnreachable, VerificationFailed
 
+    if isinstance(error, BucketRefused):
+        return FAILED
     if isinstance(error, UnreadableOption):
         return USAGE
     if isinstance(error, VerificationFailed):

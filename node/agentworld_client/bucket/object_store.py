@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any
 
 from agentworld_client.bucket.lenient_listing import LenientListing
 from agentworld_client.bucket.progress import last_retry_time, note_progress
-from agentworld_client.bucket.store_errors import Failure, diagnose, find_codes
+from agentworld_client.bucket.store_errors import BucketRefused, Failure, diagnose, find_codes
 from agentworld_client.bucket.workload_identity import WorkloadIdentityError, find_identity
 from agentworld_core.backoff import backoff_delay
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
@@ -84,7 +84,7 @@ class BucketUnreachable(NotAvailable):
     """This process cannot connect to the object store. Another one, behind other firewall rules, may be able to."""
 
 
-class OverwriteRefused(NotAvailable):
+class OverwriteRefused(BucketRefused):
     """The bucket has refused an upload, and has an object of that name with other content."""
 
 
@@ -515,7 +515,9 @@ def explained_errors(spec: ObjectStoreSpec, *, field: str = "spec.storage.object
             cause = f"workload identity for the bucket {spec.bucket} failed: {identity_failure[1]}"
             raise NotAvailable(cause, field=f"{field}.credentials", remedy=identity_failure[2]) from None
         _, cause, remedy, failure = diagnose(error)
-        error_type = BucketUnreachable if failure is Failure.UNREACHABLE else NotAvailable
+        error_type = {Failure.UNREACHABLE: BucketUnreachable, Failure.TEMPORARY: NotAvailable}.get(
+            failure, BucketRefused
+        )
         codes = " ".join(find_codes(error))
         cause = f"the bucket {spec.bucket} at {spec.url} {cause}" + (f" ({codes})" if codes else "")
         if spec.uses_workload_identity:

@@ -9,6 +9,12 @@ import enum
 import re
 from typing import NamedTuple
 
+from agentworld_core.errors import NotAvailable
+
+
+class BucketRefused(NotAvailable):
+    """The store has answered with an error that no further attempt can change."""
+
 
 class Failure(enum.Enum):
     """The kinds of errors that a client handles differently."""

@@ -7,6 +7,7 @@ import itertools
 import pytest
 from aiohttp import web
 
+from agentworld_cli.app import _exit_code
 from agentworld_client.bucket.object_store import (
     RETRY_SECONDS,
     BucketUnreachable,
@@ -138,6 +139,15 @@ async def test_a_permanent_error_names_its_cause_without_a_retry(s3, error, caus
         await (bucket.put if error[0] == 507 else bucket.put_once)("a", b"data")
     methods = [request.method for request in s3.server.requests]
     assert len(methods) == len({*methods})
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("error", "exit_code"), [(DENIED, 1), ((503, "SlowDown", ""), 3)])
+async def test_the_exit_code_tells_whether_another_attempt_can_help(s3, error, exit_code):
+    s3.rule = lambda _request: error
+    with pytest.raises(NotAvailable) as raised, s3.open() as bucket, limit_retries(0):
+        await bucket.get("a")
+    assert _exit_code(raised.value) == exit_code
 
 
 @pytest.mark.real_time
