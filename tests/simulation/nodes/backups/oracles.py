@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import dataclasses
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
@@ -38,6 +39,7 @@ ORACLES = {
 }
 REQUESTS_PER_SEGMENT = 6
 REQUESTS_PER_PAGE = 12
+THROTTLED_ATTEMPTS = 20
 
 
 @dataclasses.dataclass
@@ -60,6 +62,7 @@ class Oracles:
         """The prefix and the instance of each objection by an owner to a site that did not claim before it."""
         self._restored: dict[str, tuple[int, dict[int, str]]] = {}
         self._uploads = 0
+        self._throttled = Counter()
         self._false_claims: set[Host] = set()
         life.bucket.on_request, life.bucket.on_upload = self._note_request, self._note_upload
         life.bucket.on_outage = self._note_outage
@@ -85,9 +88,15 @@ class Oracles:
 
     def _note_request(self, request: Request, refusal: Refusal | None) -> None:
         """Count the requests that the product has chosen to send, and the segments that they read."""
-        path = request.path
+        path, target = request.path, (PROCESS.get(), request.method, request.path)
         if refusal is not None and refusal == self._life.bucket.store.throttled:
             self._life.reach("throttled request")
+            # The store has caused these attempts. They have a limit of their own, and only the last one is a request.
+            self._throttled[target] += 1
+            if self._throttled[target] > THROTTLED_ATTEMPTS:
+                self._life.fail("REQUESTS", f"{PROCESS.get().name} repeats a request for {path} without growing pauses")
+            return
+        self._throttled.pop(target, None)
         if request.is_extra:
             return
         PROCESS.get().requests += 1
