@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.bucket import object_store
 from agentworld_node.backup import uploader
 from agentworld_node.backup.schedule import Backlog, Turn
 from agentworld_node.ledger.ledger import Ledger
@@ -32,6 +33,7 @@ def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 async def serve(folder: Path, port: int) -> None:
     monkeypatch, chain = pytest.MonkeyPatch(), long_chain()
     use_small_pages(monkeypatch)
+    monkeypatch.setattr(object_store, "RETRY_SECONDS", 0.3)
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
     monkeypatch.setattr(uploader, "MAX_POLL_SECONDS", 0.05)
     monkeypatch.setattr(Turn, "looks_first", True)  # otherwise this step is skipped at random
