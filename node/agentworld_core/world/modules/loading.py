@@ -25,17 +25,20 @@ def warm_up(tree: Tree, sandbox: Sandbox) -> int:
     return len(modules)
 
 
-def load_and_call(tree: Tree, sandbox: Sandbox, module: ModuleManifest, call: ModuleCall) -> CallResult:
+def load_and_call(
+    tree: Tree, sandbox: Sandbox, module: ModuleManifest, call: ModuleCall, *, was_loaded: bool = False
+) -> CallResult:
     """Load a module if necessary, and make a call of it. Raises CallFailed or SandboxFault.
 
     The sandbox is shared and may evict the code between loading and calling, so both are retried.
     """
     for _ in range(LOAD_ATTEMPTS):
-        load_module(tree, sandbox, module, instrumented=call.instrumented)
+        if not was_loaded:
+            load_module(tree, sandbox, module, instrumented=call.instrumented)
         try:
             return sandbox.call(call)
         except KeyError:
-            continue
+            was_loaded = False
     raise SandboxFault("the sandbox lost the module's code after loading it", field="artifact", value=module.wasm_hash)
 
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import field
+from functools import lru_cache
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.manifest import ModuleManifest, Rule, glob_fuel
 from agentworld_core.world.modules.module_table import ModuleTable, Subscribers
 from agentworld_core.world.modules.output import Trigger
 
-# A module can emit a new kind with every event, so the routes of a step need a limit.
-MAX_CACHED_ROUTES = 1024
 SUBSCRIBER_FUEL = 1_000
 FILTER_RULE_FUEL = 1_000
 
@@ -39,28 +38,22 @@ class Route:
         return fuel
 
 
+@lru_cache(maxsize=1024)  # a module can emit a new kind with every event
+def find_route(table: ModuleTable, stage: str, kinds: tuple[str, ...]) -> Route:
+    """Return the route of the triggers that have these kinds."""
+    subscribers = table.subscribers_of(stage, kinds)
+    modules = tuple([module for module, _ in subscribers])
+    rules = [rule for _, filters in subscribers for item in filters for rule in (*item.every, *item.some)]
+    globs = tuple([rule for rule in rules if rule.operator == "glob"])
+    return Route(stage, subscribers, modules, len(rules), globs, frozenset([module.module_id for module in modules]))
+
+
 class Router:
-    """Finds the subscribers of triggers. The filters for a trigger are evaluated at most once for each stage."""
+    """Applies the filters of subscribers. Those for a trigger are evaluated at most once for each stage."""
 
-    def __init__(self, table: ModuleTable, check_deadline: Callable[[], None]):
-        self._table = table
+    def __init__(self, check_deadline: Callable[[], None]):
         self._check_deadline = check_deadline
-        self._routes: dict[tuple[str, tuple[str, ...]], Route] = {}
         self._filtered: dict[tuple[str, Trigger], list[ModuleManifest]] = {}
-
-    def route(self, stage: str, kinds: tuple[str, ...]) -> Route:
-        """Return the route of the triggers that have these kinds."""
-        route = self._routes.get((stage, kinds))
-        if route is None:
-            if len(self._routes) >= MAX_CACHED_ROUTES:
-                self._routes.clear()
-            subscribers = self._table.subscribers_of(stage, kinds)
-            modules = tuple([module for module, _ in subscribers])
-            rules = [rule for _, filters in subscribers for item in filters for rule in (*item.every, *item.some)]
-            globs = tuple([rule for rule in rules if rule.operator == "glob"])
-            module_ids = frozenset([module.module_id for module in modules])
-            route = self._routes[stage, kinds] = Route(stage, subscribers, modules, len(rules), globs, module_ids)
-        return route
 
     def subscribers(self, route: Route, trigger: Trigger) -> Sequence[ModuleManifest]:
         """Return the modules of a route whose filters the trigger passes."""
