@@ -17,7 +17,7 @@ from agentworld_cli.tickets import split_agent_ids
 from agentworld_client.access.credentials import Endpoint
 from agentworld_client.gateway import GatewayClient
 from agentworld_control import conditions as reasons
-from agentworld_control.agent_keys.ledger import read_agent
+from agentworld_control.agent_keys.ledger import read_agents
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import ID_GRAMMAR, id_like, is_id
 
@@ -82,8 +82,8 @@ async def describe_revoked(agent_ids: Sequence[str], node: AbstractContextManage
     try:
         with node as endpoint:
             async with GatewayClient(endpoint.url, credentials=endpoint.credentials, patience=0) as client:
-                for agent_id in agent_ids:
-                    registered[agent_id] = (await read_agent(client, agent_id)).has_registered
+                agents = await read_agents(client, agent_ids)
+                registered = {agent_id: agent.has_registered for agent_id, agent in agents.items()}
     except AgentWorldError as error:
         errors.print(f"warning: check the spelling of the IDs, which could not be looked up: {error}")
     if unknown := [agent_id for agent_id, has_registered in registered.items() if not has_registered]:

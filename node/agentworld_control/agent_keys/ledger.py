@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance.client import read_record
+from agentworld_control.agent_keys.records import read_records
 from agentworld_control.agent_keys.requests import Request
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.agent_keys import KeyRecord
@@ -25,12 +27,16 @@ class AgentView:
         return self.key is not None and self.key.assigned == request.public_key
 
 
-async def read_agent(client: GatewayClient, agent_id: str) -> AgentView:
-    """Read the state of an agent ID."""
-    left = await read_record(client, LeftRecord, agent_id)
-    if left is None:
-        has_registered = await read_record(client, AgentRecord, agent_id) is not None
-    else:
-        has_registered = left.has_registered
-    key = await read_record(client, KeyRecord, agent_id)
-    return AgentView(key=key, is_banned=left is not None and left.is_banned, has_registered=has_registered)
+async def read_agents(client: GatewayClient, agent_ids: Collection[str]) -> dict[str, AgentView]:
+    """Read the state of each agent ID."""
+    left = await read_records(client, LeftRecord, agent_ids)
+    present = await read_records(client, AgentRecord, [name for name in agent_ids if name not in left])
+    keys = await read_records(client, KeyRecord, agent_ids)
+    return {
+        name: AgentView(
+            key=keys.get(name),
+            is_banned=name in left and left[name].is_banned,
+            has_registered=left[name].has_registered if name in left else name in present,
+        )
+        for name in agent_ids
+    }

@@ -68,6 +68,11 @@ class KeyChange(Instructions):
         return self.reason in (reasons.KEY_ASSIGNED, reasons.AGENT_BANNED)
 
     @property
+    def is_pending(self) -> bool:
+        """Whether the change is still to be made: it is neither in effect, nor overridden, nor rejected."""
+        return not self.is_done and self.reason not in (reasons.DRIFTED, reasons.PROPOSAL_REJECTED)
+
+    @property
     def done_height(self) -> int | None:
         """The height at which the change came into effect, or None if it is not in effect."""
         return self.request.since_height if self.is_done else None
@@ -108,16 +113,23 @@ def classify(request: Request, agent: AgentView, *, followed: ProposalRecord | N
 
 
 def plan_assignments(
-    states: Sequence[KeyChange], view: GovernanceView, *, helpers: Sequence[Helper], refusals: Mapping[str, str]
+    states: Sequence[KeyChange],
+    view: GovernanceView,
+    *,
+    helpers: Sequence[Helper],
+    refusals: Mapping[str, str],
+    revision: str,
 ) -> Plan:
-    """Plan the actions for the next block. ``refusals`` has the error of each refused attempt, by its fingerprint."""
-    pending = [state.request for state in states if state.reason == reasons.DEPLOYING]
+    """Plan the actions for the next block.
+
+    ``refusals`` has the error of each refused attempt, by its fingerprint. They are retried if ``revision`` changes.
+    """
+    pending = [state.request for state in states if state.is_pending]
     planner = _Planner(pending, view, [helper for helper in helpers if helper.key_id in view.governance.key_ids])
     changes = {state.request.agent_id: state for state in states}
     changes |= {request.agent_id: planner.describe(changes[request.agent_id]) for request in pending}
-    revisions: list[Value] = [request.revision for request in pending]
     for actions, entries in planner.candidates():
-        attempt = attempt_fingerprint(view, actions, revisions)
+        attempt = attempt_fingerprint(view, actions, [revision])
         if attempt not in refusals:
             for agent_id in planner.wanted:
                 old = changes[agent_id]
@@ -134,7 +146,7 @@ class _Planner:
 
     def __init__(self, pending: Sequence[Request], view: GovernanceView, helpers: Sequence[Helper]):
         self._view, self._helpers = view, helpers
-        self._proposals = [item for item in view.proposals if list(item.changes) == [CHANGE]]
+        self._proposals = _key_proposals(view)
         applicable = [item for item in self._proposals if can_be_applied(item, view)]
         # A failed proposal stays open as the record of its errors, and its other entries are proposed again.
         self._failures = {
@@ -217,6 +229,20 @@ class _Planner:
         return has_our_signature(proposal, self._view, helpers=self._helpers, prefix=HELPER_PREFIX)
 
 
+def proposed_agents(view: GovernanceView) -> list[str]:
+    """Return the agent IDs in the open proposals that change only keys."""
+    return [agent_id for proposal in _key_proposals(view) for agent_id in _entries(proposal)]
+
+
+def urgency(agent_id: str, public_key: Value) -> tuple[bool, str]:
+    """Return the key by which pending changes are sorted. Bans come first."""
+    return public_key is not None, agent_id
+
+
+def _key_proposals(view: GovernanceView) -> list[Proposal]:
+    return [item for item in view.proposals if list(item.changes) == [CHANGE]]
+
+
 def _entries(proposal: Proposal) -> _Entries:
     entries = proposal.changes[CHANGE]
     assert isinstance(entries, dict), "the kernel has validated the change set"
@@ -224,6 +250,6 @@ def _entries(proposal: Proposal) -> _Entries:
 
 
 def _first_batch(entries: _Entries) -> _Entries:
-    """Return as many entries as fit into one proposal. Bans come first."""
-    agent_ids = sorted(entries, key=lambda agent_id: (entries[agent_id] is not None, agent_id))
+    """Return as many entries as fit into one proposal, the most urgent first."""
+    agent_ids = sorted(entries, key=lambda agent_id: urgency(agent_id, entries[agent_id]))
     return {agent_id: entries[agent_id] for agent_id in agent_ids[:MAX_ASSIGNMENTS]}

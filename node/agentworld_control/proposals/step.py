@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from contextvars import ContextVar
 
 from agentworld_control import conditions as reasons
 from agentworld_control.proposals.status import Blocked
 from agentworld_core.manifests.resources import World
 
 STEP_TIMEOUT_SECONDS = 60.0
-"""The time limit for one turn on the ledger. The next turn continues where it stopped."""
+"""How long a turn on the ledger may go without a commit. The next turn continues where it stopped."""
+
+_timeout: ContextVar[asyncio.Timeout] = ContextVar("timeout of the step")
 
 
 def find_suspension(world: World) -> Blocked | None:
@@ -32,11 +35,19 @@ def waiting_for_quorum(world: World) -> Blocked:
     return Blocked(reasons.WORLD_NOT_READY, message)
 
 
+def report_commit() -> None:
+    """Restart the time limit of the running step, if there is one. A step limits the number of its commits."""
+    timeout = _timeout.get(None)
+    if timeout is not None and not timeout.expired():
+        timeout.reschedule(asyncio.get_running_loop().time() + STEP_TIMEOUT_SECONDS)
+
+
 async def run_step[T](step: Awaitable[T], world: World) -> T | Blocked:
     """Await a step such as ``deploy_module``, and cancel it if the World does not commit in time."""
     try:
-        async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
-            return await step
+        async with asyncio.timeout(STEP_TIMEOUT_SECONDS) as timeout:
+            with _timeout.set(timeout):
+                return await step
     except TimeoutError:
         message = f"World {world.name} did not commit the change within {STEP_TIMEOUT_SECONDS:g} s; see its conditions"
         return Blocked(reasons.WORLD_NOT_READY, message)

@@ -10,6 +10,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance.client import commit_all
 from agentworld_client.submit import Agent
 from agentworld_control.proposals.plan import Action, Helper
+from agentworld_control.proposals.step import report_commit
 from agentworld_core.hashing import content_id
 from agentworld_core.signing import Ed25519Signer
 
@@ -37,7 +38,7 @@ class Submitter:
 
     async def submit(self, actions: Sequence[Action], *, world_id: str) -> ActionNotTaken | None:
         """Wait until the actions are committed. Return their refusal, unless it only calls for a new plan."""
-        agents = {}
+        agents, refusal = {}, None
         try:
             for helper in dict.fromkeys(action.helper for action in actions):
                 agents[helper] = Agent(self._keys[helper.key_id], world_id=world_id, actor_id=helper.agent_id)
@@ -45,5 +46,6 @@ class Submitter:
             await commit_all(self._client, [agents[item.helper].act(item.kind, item.payload) for item in actions])
         except ActionNotTaken as error:
             if error.code not in _TRANSIENT_CODES:
-                return error
-        return None
+                refusal = error
+        report_commit()
+        return refusal

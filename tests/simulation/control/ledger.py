@@ -71,8 +71,9 @@ class Ledger:
     async def value(self, key: str) -> Any:
         return self._read(key.encode())
 
-    async def state_entries(self, prefix: str, **_options: Any) -> list[dict[str, str]]:
-        return [{"key": key.decode(), "value_cbor": data.hex()} for key, data in self.tree.items(prefix.encode())]
+    async def state_entries(self, prefix: str, *, after: str = "", most: int | None = None) -> list[dict[str, str]]:
+        items = [(key.decode(), data) for key, data in self.tree.items(prefix.encode())]
+        return [{"key": key, "value_cbor": data.hex()} for key, data in items if key > after][:most]
 
     async def blob(self, artifact: str) -> bytes:
         return self._code[artifact]

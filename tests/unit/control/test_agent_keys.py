@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import shlex
 from collections.abc import Sequence
@@ -13,7 +14,7 @@ import pytest
 
 from agentworld_client import keys
 from agentworld_client.governance.client import commit, read_record
-from agentworld_control.agent_keys import plan
+from agentworld_control.agent_keys import assign, plan
 from agentworld_control.agent_keys.assign import KeyAssigner
 from agentworld_control.agent_keys.requests import build_request
 from agentworld_control.agent_keys.status import local_status
@@ -149,6 +150,31 @@ async def test_a_hundred_changes_share_two_proposals_beside_a_deployment(world: 
     assert (set(reasons.values()), deployment.reason) == ({"KeyAssigned", "AgentBanned"}, "Active")
     assert (await world.proposals()).count("applied") == 3
     assert party.statuses["a99"]["sinceHeight"] < party.statuses["a98"]["sinceHeight"], "a ban comes first"
+
+
+async def test_a_ban_that_another_signer_applies_during_a_pass_is_seen(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    party = Party(world, **{f"a{number:03}": BAN for number in range(130)})
+    read_governance, rounds = assign.read_governance, itertools.count()
+
+    async def interfere(client: Any) -> Any:
+        if next(rounds) == 2:
+            await world.enact({"agent_keys": {"a128": None, "a129": None}})
+        return await read_governance(client)
+
+    monkeypatch.setattr(assign, "read_governance", interfere)
+    await party.reaches(**dict.fromkeys(party.wanted, "AgentBanned"))
+    assert await world.proposals() == ["applied"] * 3
+
+
+async def test_keys_beyond_the_next_proposal_say_that_signatures_are_missing(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plan, "MAX_OWN_PROPOSALS", 1)
+    await world.set_governance("gov", "two", threshold=2)
+    party = Party(world, **{f"a{number:03}": BAN for number in range(130)})
+    await party.reaches(**dict.fromkeys(party.wanted, "SignaturesMissing"))
 
 
 async def test_a_refused_key_does_not_hold_up_the_other_changes(world: World) -> None:

@@ -107,6 +107,21 @@ async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness: H
     assert (await once(harness), await ledger.proposals()) == (KeysOutcome(), ["rejected"])
 
 
+@pytest.mark.slow
+async def test_a_ban_among_settled_keys_takes_few_requests(
+    harness: Harness, ledger: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(130):
+        harness.apply("AgentKey", f"p{number}", world="aurora", agentId=f"p{number}", publicKey=NEW)
+    assert await once(harness) == KeysOutcome()
+    apply(harness, banned=True)
+    monkeypatch.setattr(ledger.client, "_request", request := AsyncMock(wraps=ledger.client._request))
+    writes = len(harness.kube.writes)
+    assert (await once(harness), state(harness)) == (KeysOutcome(), "Ready AgentBanned")
+    assert request.call_count < 65
+    assert len(harness.kube.writes) - writes < 5
+
+
 @pytest.mark.parametrize(("field", "reason"), [("paused", "Paused"), ("hibernated", "Hibernated")])
 async def test_a_ban_in_a_stopped_world_is_not_shown_as_finished(harness: Harness, field: str, reason: str) -> None:
     harness.kube.merge("World", "aurora", {"spec": {field: True}})
