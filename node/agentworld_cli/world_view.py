@@ -34,6 +34,8 @@ from agentworld_supervisor.status import (
     describe_changes,
     phase_text,
 )
+from agentworld_supervisor.summaries import group_alike
+from agentworld_util.text import listing
 
 HEARTBEAT_SECONDS = 10.0
 MAX_SHOWN_EVENTS = 6
@@ -259,13 +261,13 @@ def _print_engines(state: WorldState) -> None:
 def _agent_key_rows(state: WorldState) -> list[tuple[object, ...]]:
     return [
         (
-            key.name,
-            key.agent_id,
-            Text(key.phase, style=_STYLES.get(key.phase, "")),
-            key.reason,
-            key.since_height or None,
+            listing([key.name for key in keys], limit=1),
+            listing([key.agent_id for key in keys], limit=1),
+            Text(keys[0].phase, style=_STYLES.get(keys[0].phase, "")),
+            keys[0].reason,
+            max(key.since_height for key in keys) or None,
         )
-        for key in state.agent_keys
+        for keys in group_alike(state.agent_keys, lambda key: (key.phase, key.reason))
     ]
 
 

@@ -49,13 +49,15 @@ class AgentKeyKeeper:
         self._checked = DesiredState(())
         self._states: dict[str, tuple[AgentKey, AgentKeyState]] = {}
         self._is_finished = False
+        self._is_waiting = False
         self._checked_height = 0
         self._next_check_at = 0.0
 
     def start_pass(self, world: WorldState) -> None:
         """Start ``run_pass`` in the background if it is due and not already running."""
         is_current = self._is_finished and self._checked is self._declared()
-        if is_current and (world.height == self._checked_height or time.monotonic() < self._next_check_at):
+        is_due = self._is_waiting or time.monotonic() >= self._next_check_at
+        if is_current and (world.height == self._checked_height or not is_due):
             return
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self.run_pass(world))
@@ -85,8 +87,11 @@ class AgentKeyKeeper:
     async def run_pass(self, world: WorldState) -> None:
         """Make the changes as far as possible. An error becomes the status of the AgentKeys."""
         declared = self._declared()
+        is_complete = self._checked is not declared or time.monotonic() >= self._next_check_at
+        # The passes that follow up on other keys must not read thousands of settled ones at every block.
+        skipped = set() if is_complete else {name for name, (_, item) in self._states.items() if item.phase == "Active"}
         try:
-            self._is_finished = await self._reconcile(declared, world)
+            self._is_finished = await self._reconcile(declared, world, skipped=skipped)
         except Exception as error:
             message = str(as_agentworld_error(error, "failed to apply the AgentKeys", path=self._world_dir.folder))
             if message not in [state.message for _, state in self._states.values()]:
@@ -95,24 +100,26 @@ class AgentKeyKeeper:
             self._states = {item.name: (item, _build_state(item, "Stalled", failure)) for item in declared.agent_keys}
             self._is_finished = False
         self._checked, self._checked_height = declared, world.height
-        is_waiting = any(state.phase == "Waiting" for _, state in self._states.values())
-        self._next_check_at = 0.0 if is_waiting else time.monotonic() + RECHECK_SECONDS
+        self._is_waiting = any(state.phase == "Waiting" for _, state in self._states.values())
+        if is_complete:
+            self._next_check_at = time.monotonic() + RECHECK_SECONDS
 
-    async def _reconcile(self, declared: DesiredState, world: WorldState) -> bool:
+    async def _reconcile(self, declared: DesiredState, world: WorldState, *, skipped: set[str]) -> bool:
         """Run one step, store the statuses, and return whether nothing is left to do until the ledger changes."""
-        resources = declared.agent_keys
+        resources = [resource for resource in declared.agent_keys if resource.name not in skipped]
         stored: dict[str, Any] = self._world_dir.read(self._file, _parse_statuses) or {}
-        if not resources and not stored:
+        if not declared.agent_keys and not stored:
             return True
         # A name without a manifest means that a proposal may have to be withdrawn, so the names are stored first.
-        stored = {resource.name: {} for resource in resources} | stored
-        self._save(stored)
+        if new_names := [resource.name for resource in declared.agent_keys if resource.name not in stored]:
+            stored |= {name: {} for name in new_names}
+            self._save(stored)
         requests = [build_request(resource, stored[resource.name]) for resource in resources]
         step = functools.partial(self._assigner.assign, requests=requests, world=declared.world)
         result = await run_on_ledger(step, world, world_dir=self._world_dir, declared=declared)
         is_finished = isinstance(result, Plan) and not result.actions
-        statuses = {} if is_finished else dict(stored)
-        states, now_ms = {}, unix_ms()
+        statuses = {name: stored[name] for name in skipped} if is_finished else dict(stored)
+        states, now_ms = {name: self._states[name] for name in skipped}, unix_ms()
         for resource, request in zip(resources, requests, strict=True):
             outcome = result if isinstance(result, Blocked) else result.changes[request.agent_id]
             previous = stored[resource.name]
@@ -122,7 +129,8 @@ class AgentKeyKeeper:
             status = local_status(outcome, request, previous=previous, now_ms=now_ms, wait=wait)
             statuses[resource.name] = status
             states[resource.name] = resource, build_agent_key_state(resource.name, request.agent_id, status=status)
-        self._save(statuses)
+        if statuses != stored:
+            self._save(statuses)
         self._states = states
         return is_finished
 

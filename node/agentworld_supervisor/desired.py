@@ -37,7 +37,9 @@ from agentworld_core.planning.topology import (
     reserved_name_error,
 )
 from agentworld_supervisor.manifests import Complaint, LoadedManifest, RefusedManifests, to_documents
+from agentworld_supervisor.summaries import group_alike
 from agentworld_util.extras import libp2p_notice
+from agentworld_util.text import listing
 
 CREATED, CONFIGURED, UNCHANGED, PRUNED = "created", "configured", "unchanged", "pruned"
 
@@ -393,13 +395,15 @@ _LOCAL_EQUIVALENTS = {
 }
 
 
-def unsupported_fields(resource: Resource) -> list[str]:
-    """Return a warning for each field of a resource that is set but only has an effect on Kubernetes."""
-    subject = f"{type(resource).__name__} {resource.name}"
-    return [
-        f"{subject}: {path} has no effect outside Kubernetes{_LOCAL_EQUIVALENTS.get(path, '')}"
-        for path in _kubernetes_only_paths(resource)
-    ]
+def unsupported_fields(*resources: Resource) -> list[str]:
+    """Return a warning for each field of the resources that is set but only has an effect on Kubernetes."""
+    found = [(type(item).__name__, path, item.name) for item in resources for path in _kubernetes_only_paths(item)]
+    warnings = []
+    for group in group_alike(found, lambda item: item[:2]):
+        kind, path, _ = group[0]
+        subject = f"{kind} {listing([name for _, _, name in group])}"
+        warnings.append(f"{subject}: {path} has no effect outside Kubernetes{_LOCAL_EQUIVALENTS.get(path, '')}")
+    return warnings
 
 
 def _kubernetes_only_paths(resource: Resource) -> list[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.nodes.startup import round_progress
@@ -17,6 +17,8 @@ from agentworld_control.last_known import is_last_known
 from agentworld_control.limits.status import STALLED_REASONS
 from agentworld_control.proposals.status import WARNING_CONDITIONS
 from agentworld_core.dataclass import dataclass
+from agentworld_supervisor.summaries import group_alike
+from agentworld_util.text import listing
 
 UNSIGNED_PHASE = "Unsigned"
 """The phase of a world that cannot start until governance has signed its genesis or, after a restore, its new keys."""
@@ -142,8 +144,22 @@ class AgentKeyState:
     warning: str = ""
     """The message of the condition KeyReused, if the AgentKey has it."""
 
-    def __str__(self) -> str:
-        return f"{self.reason}: AgentKey {self.name}: {self.message}"
+
+_PARTICULARS = re.compile(r"height [0-9]+|[0-9a-f]{64}")
+
+
+def _describe_agent_keys(keys: Iterable[AgentKeyState]) -> list[str]:
+    """Return the message of each key. One stands for many that differ only in the agent, its key and the height."""
+    groups = group_alike(keys, lambda key: (key.reason, _PARTICULARS.sub("", key.message).replace(key.agent_id, "")))
+    lines = []
+    for first, *others in groups:
+        likewise = f" (and likewise {listing([key.name for key in others], limit=3)})" if others else ""
+        lines.append(f"{first.reason}: AgentKey {first.name}{likewise}: {first.message}")
+    return lines
+
+
+def _warnings_of(keys: Iterable[AgentKeyState]) -> list[AgentKeyState]:
+    return [dataclasses.replace(key, reason=reasons.KEY_REUSED, message=key.warning) for key in keys if key.warning]
 
 
 _WAITING_REASONS = (reasons.APPROVAL_PENDING, reasons.SIGNATURES_MISSING, reasons.HIBERNATED, reasons.PAUSED)
@@ -266,7 +282,13 @@ class WorldState:
     def describe_resources(self, phase: str) -> list[str]:
         """Return the reason and message of each WorldModule, AgentKey and unapplied limit in this phase."""
         modules = [str(module) for module in self.modules if module.phase == phase]
-        return modules + [str(key) for key in self.agent_keys if key.phase == phase] + self.describe_limits(phase)
+        keys = _describe_agent_keys(key for key in self.agent_keys if key.phase == phase)
+        return modules + keys + self.describe_limits(phase)
+
+    def count_progressing(self) -> int:
+        """Return the number of WorldModules, AgentKeys and limits that are being brought into effect."""
+        phases = [item.phase for item in self.modules] + [item.phase for item in self.agent_keys]
+        return phases.count("Progressing") + len(self.describe_limits("Progressing"))
 
     def describe_limits(self, *phases: str) -> list[str]:
         """Return the reason and message of the condition LimitsApplied if it is False, and in one of these phases."""
@@ -275,15 +297,14 @@ class WorldState:
 
     def describe_unregistered(self) -> list[str]:
         """Return the message of each AgentKey that is in effect for an ID that no agent has registered."""
-        return [str(key) for key in self.agent_keys if key.phase == "Active" and not key.registered]
+        return _describe_agent_keys(key for key in self.agent_keys if key.phase == "Active" and not key.registered)
 
     def describe_warnings(self) -> list[str]:
         """Return the warnings about source code, about builds that lack a security fix, and about reused keys."""
         modules = [item for item in self.modules if item.warning]
         lines = [f"{reasons.SECURITY_FIX_MISSING}: WorldModule {item.name}: {item.warning}" for item in modules]
         lines += [f"WorldModule {item.name}: {text}" for item in self.modules for text in item.build_warnings]
-        keys = [item for item in self.agent_keys if item.warning]
-        return lines + [f"{reasons.KEY_REUSED}: AgentKey {item.name}: {item.warning}" for item in keys]
+        return lines + _describe_agent_keys(_warnings_of(self.agent_keys))
 
     @property
     def is_up(self) -> bool:
@@ -377,8 +398,13 @@ def describe_changes(before: WorldState, after: WorldState) -> list[str]:
     lines += _module_lines(before, after)
     old_limits = before.describe_limits("Waiting", "Stalled")
     lines += [line for line in after.describe_limits("Waiting", "Stalled") if line not in old_limits]
-    lines += [str(key) for key in after.agent_keys if key.phase != "Progressing" and key not in before.agent_keys]
-    lines += [warning for warning in after.describe_warnings() if warning not in before.describe_warnings()]
+    old_agent_keys = {key.name: key for key in before.agent_keys}
+    changed_keys = (
+        key for key in after.agent_keys if key.phase != "Progressing" and key != old_agent_keys.get(key.name)
+    )
+    lines += _describe_agent_keys(changed_keys)
+    old_warnings = set(before.describe_warnings())
+    lines += [warning for warning in after.describe_warnings() if warning not in old_warnings]
     lines += [f"problem: {problem}" for problem in after.problems if problem not in before.problems]
     lines += [f"resolved: {problem}" for problem in before.problems if problem not in after.problems]
     lines += [note for note in after.notes if note not in before.notes]

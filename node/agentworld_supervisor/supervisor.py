@@ -422,7 +422,7 @@ class Supervisor:
     def _notices(self, declared: DesiredState, manifests: Sequence[LoadedManifest]) -> tuple[str, ...]:
         """Return the warnings to show for the applied manifests, such as ignored fields and unknown revoked key IDs."""
         genesis = self._world_dir.genesis()
-        notices = [line for item in manifests for line in unsupported_fields(item.resource)]
+        notices = unsupported_fields(*(item.resource for item in manifests))
         if any(isinstance(item.resource, World) for item in manifests):
             notices += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
             notices += self._warn_of_addresses(declared.topology())
@@ -589,7 +589,7 @@ class Supervisor:
         is_busy = result.acted or not self.state.settled
         self._modules.observe(result.observed)
         self.state = self._with_resources(self.state)
-        return is_busy or bool(self.state.describe_resources("Progressing"))
+        return is_busy or self.state.count_progressing() > 0
 
     async def _find_running_copies(self) -> list[str]:
         """Return a warning for each copy of this world's directory that another supervisor on this machine is running.

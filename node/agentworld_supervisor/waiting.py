@@ -7,6 +7,7 @@ can take any amount of time, so the timeouts restart whenever a node makes progr
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import shlex
 import subprocess
@@ -43,6 +44,8 @@ SNAPSHOT_TIMEOUT_SECONDS = 900.0
 """How long a node may download a snapshot from the bucket. Its height does not change meanwhile."""
 
 POLL_SECONDS = 0.2
+KEYS_PER_POLL = 2000
+"""The status lists every AgentKey, so the time between two polls grows by ``POLL_SECONDS`` for this many of them."""
 
 
 class WorldFailed(AgentWorldError):
@@ -91,6 +94,22 @@ class _LoadingProgress:
         if self._shown.get(node_id) != description:
             self._shown[node_id] = description
             self._on_progress(f"{node_id}: {description}")
+
+
+class _ResourceProgress:
+    """Tracks how many WorldModules and AgentKeys have come into effect, which extends the caller's timeout."""
+
+    def __init__(self) -> None:
+        self._fewest_left = math.inf
+
+    def advances(self, state: WorldState) -> bool:
+        """Return whether fewer resources are left than at any earlier call."""
+        before, self._fewest_left = self._fewest_left, min(self._fewest_left, state.count_progressing())
+        return self._fewest_left < before
+
+
+async def _pause(state: WorldState) -> None:
+    await asyncio.sleep(POLL_SECONDS * (1 + len(state.agent_keys) // KEYS_PER_POLL))
 
 
 async def until_running(
@@ -150,12 +169,12 @@ async def until_settled(client: ControlClient) -> WorldState:
     """Wait until the world has converged on its manifests, and return its status.
 
     Raise WorldFailed if the world is blocked, has a stalled resource or has the same problems for 30 seconds, and
-    TimedOut after 180 seconds without progress in loading or restoring data.
+    TimedOut after 180 seconds without progress in loading data or in bringing resources into effect.
     """
     loop = asyncio.get_running_loop()
     waiting_since = problems_since = loop.time()
     problems: tuple[str, ...] = ()
-    loading = _LoadingProgress()
+    loading, resources = _LoadingProgress(), _ResourceProgress()
     while True:
         state = await client.world()
         if state.settled:
@@ -163,6 +182,8 @@ async def until_settled(client: ControlClient) -> WorldState:
         _check_stalled(state)
         if loading.advances(state):
             waiting_since = problems_since = loop.time()
+        if resources.advances(state):
+            waiting_since = loop.time()
         if state.problems != problems:
             problems, problems_since = state.problems, loop.time()
         if state.blocker or (problems and loop.time() - problems_since > PROBLEM_TIMEOUT_SECONDS):
@@ -171,25 +192,27 @@ async def until_settled(client: ControlClient) -> WorldState:
             )
         if loop.time() - waiting_since > SETTLE_TIMEOUT_SECONDS:
             raise TimedOut("timed out waiting for the world to match the manifests", remedy=_describe_problems(state))
-        await asyncio.sleep(POLL_SECONDS)
+        await _pause(state)
 
 
 async def until_deployed(client: ControlClient) -> WorldState:
     """Wait until each WorldModule and AgentKey is active or waits for the user, and return the status of the world.
 
-    Raise WorldFailed if one is stalled, and TimedOut after 180 seconds.
+    Raise WorldFailed if one is stalled, and TimedOut after 180 seconds without progress.
     """
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + SETTLE_TIMEOUT_SECONDS
+    waiting_since, resources = loop.time(), _ResourceProgress()
     while True:
         state = await client.world()
         _check_stalled(state)
         # A party cannot control when the other parties start.
-        if not state.describe_resources("Progressing") or (state.party and state.phase != "Running"):
+        if not state.count_progressing() or (state.party and state.phase != "Running"):
             return state
-        if loop.time() > deadline:
+        if resources.advances(state):
+            waiting_since = loop.time()
+        if loop.time() - waiting_since > SETTLE_TIMEOUT_SECONDS:
             raise TimedOut("timed out waiting for the WorldModules and AgentKeys", remedy=_describe_problems(state))
-        await asyncio.sleep(POLL_SECONDS)
+        await _pause(state)
 
 
 def _check_stalled(state: WorldState) -> None:

@@ -8,7 +8,9 @@ from collections.abc import Sequence
 from agentworld_cli.app import Answer
 from agentworld_cli.formats import print_line
 from agentworld_cli.output import errors, labeled
-from agentworld_supervisor.desired import Outcome
+from agentworld_supervisor.desired import PRUNED, Outcome
+from agentworld_supervisor.summaries import group_alike
+from agentworld_util.text import listing
 
 
 def applied_answer(
@@ -26,8 +28,10 @@ def applied_answer(
 
 
 def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], suffix: str = "") -> None:
-    """Print ``notices`` on standard error, and then one line for each outcome, such as ``world/aurora created``."""
+    """Print ``notices`` on standard error, and then the outcomes, such as ``world/aurora created``."""
     for notice in notices:
         errors.print(labeled("note", "yellow", notice))
-    for outcome in outcomes:
-        print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{suffix}")
+    # Each deletion keeps its line, because users check them with --dry-run.
+    for group in group_alike(outcomes, lambda item: item if item.change == PRUNED else (item.kind, item.change)):
+        names = listing([f"{item.kind.lower()}/{item.name}" for item in group], limit=3)
+        print_line(f"{names} {group[0].change}{suffix}")

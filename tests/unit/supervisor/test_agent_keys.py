@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import json
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from agentworld_cli.local.apply_results import print_applied
 from agentworld_cli.world_view import print_world
 from agentworld_control.agent_keys.ledger import AgentView
 from agentworld_control.agent_keys.plan import KeyChange, Plan
 from agentworld_control.agent_keys.requests import build_request
 from agentworld_control.proposals.status import Blocked
-from agentworld_supervisor import agent_keys, reconciler
+from agentworld_core.errors import TimedOut
+from agentworld_supervisor import agent_keys, reconciler, waiting
 from agentworld_supervisor.agent_keys import AgentKeyKeeper
+from agentworld_supervisor.desired import Outcome
 from agentworld_supervisor.manifests import RefusedManifests
-from agentworld_supervisor.status import NodeState, WorldState, describe_changes
+from agentworld_supervisor.status import AgentKeyState, NodeState, WorldState, describe_changes
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir
 from tests.unit.core.manifests.samples import manifest
@@ -134,3 +138,50 @@ async def test_the_ledger_is_visited_until_a_pruned_key_is_withdrawn(local: Loca
         await local.tick(height=local.step.call_count)
     assert local.step.call_count == 3
     assert WorldDir(tmp_path).clear() == []
+
+
+async def test_a_key_that_waits_for_signatures_is_checked_without_the_settled_ones(local: Local) -> None:
+    local.declared = declared(world(1), ban(), ban("bob", agentId="bob"))
+    changes, request = local.step.return_value.changes, build_request(local.declared.agent_keys[1], {})
+    changes["bob"] = dataclasses.replace(changes["ada"], reason="SignaturesMissing", request=request)
+    for height, is_due, checked in ((1, False, 2), (2, False, 1), (3, True, 2)):
+        if is_due:
+            local.keeper._next_check_at = 0
+        assert [key.phase for key in (await local.tick(height)).agent_keys] == ["Active", "Waiting"]
+        assert len(local.step.call_args.args[0].keywords["requests"]) == checked
+        assert json.loads(local.keeper._file.read_bytes())["ada"]["sinceHeight"] == 7
+
+
+def with_keys(*phases: str) -> WorldState:
+    keys = [
+        AgentKeyState(name=f"k{n}", agent_id=f"p{n}", phase=phase, reason=phase, message=f"p{n} at height {n // 7}")
+        for n, phase in enumerate(phases)
+    ]
+    return dataclasses.replace(SETTLED, agent_keys=tuple(keys), settled="Progressing" not in phases)
+
+
+def test_many_alike_keys_share_their_lines(capsys: pytest.CaptureFixture[str]) -> None:
+    state = with_keys(*["Active"] * 500, "Stalled", "Stalled")
+    assert describe_changes(SETTLED, state) == [
+        "Active: AgentKey k0 (and likewise k1, k2, k3 and 496 more): p0 at height 0",
+        "Stalled: AgentKey k500: p500 at height 71",
+        "Stalled: AgentKey k501: p501 at height 71",
+    ]
+    print_world(state)
+    assert len(capsys.readouterr().out.splitlines()) < 20
+    print_applied([Outcome("AgentKey", f"k{n}", "created" if n < 500 else "pruned") for n in range(520)], [])
+    first, *pruned = capsys.readouterr().out.splitlines()
+    assert (first, len(pruned)) == ("agentkey/k0, agentkey/k1, agentkey/k2 and 497 more created", 20)
+
+
+@pytest.mark.parametrize("wait", [waiting.until_settled, waiting.until_deployed])
+async def test_a_wait_times_out_only_if_no_key_comes_into_effect(wait: Any) -> None:
+    async def read_status() -> WorldState:
+        await asyncio.sleep(waiting.SETTLE_TIMEOUT_SECONDS / 2)
+        return with_keys(*["Progressing"] * next(left))
+
+    left = iter(range(6, -1, -1))
+    assert (await wait(Mock(world=read_status))).settled
+    left = iter([2, 1, 2, 1, 2, 1])
+    with pytest.raises(TimedOut):
+        await wait(Mock(world=read_status))
