@@ -13,6 +13,8 @@ from agentworld_util.files import write_atomically
 
 __all__ = ["generate", "load", "save"]
 
+MAX_FILE_BYTES = 64 * 1024
+
 
 def generate() -> Ed25519Signer:
     """Generate a new Ed25519 key from the system's random source, and return its signer."""
@@ -26,12 +28,17 @@ def load(path: Path | str, *, parse: Callable[..., Ed25519Signer] = Ed25519Signe
     """
     path = Path(path)
     try:
-        return parse(path.read_bytes(), field=str(path), file=shlex.quote(str(path)))
+        with path.open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError as error:
         remedy = "check the path, or create a key for a new agent with `agentworld keys generate`"
         raise NotFound("key file not found", field=str(path), remedy=remedy) from error
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field=str(path)) from error
+    if len(data) > MAX_FILE_BYTES:
+        message = f"is larger than {MAX_FILE_BYTES} bytes, so it is not a key file"
+        raise InvalidField(message, field=str(path), remedy="check the path")
+    return parse(data, field=str(path), file=shlex.quote(str(path)))
 
 
 def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) -> None:

@@ -33,8 +33,17 @@ from agentworld_client.key_change import finish_change
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_client.player import PlayerClient, identify_world, open_agent
 from agentworld_client.submit import Agent, submit_all
-from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound, TimedOut
-from agentworld_core.messages import ActionEnvelope
+from agentworld_core.codec import encode_value
+from agentworld_core.errors import (
+    AgentWorldError,
+    InvalidField,
+    MalformedEncoding,
+    NotAvailable,
+    NotFound,
+    TimedOut,
+    TooLarge,
+)
+from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_finite, parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS, sign_action
@@ -391,7 +400,20 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
     payload = item.get("payload", {})
     if not isinstance(payload, dict):
         raise InvalidField("must be an object", field=f"{field}.payload", value=payload)
+    _check_payload(payload, f"{field}.payload")
     return item["kind"], payload
+
+
+def _check_payload(payload: dict[str, Any], field: str) -> None:
+    """Raise an error that names ``field`` if no action can carry a payload. Signing would fail without its place."""
+    try:
+        size = len(encode_value(payload))
+    except MalformedEncoding as error:
+        error.field = field + (error.field or "").removeprefix("value")
+        raise
+    if size > MAX_PAYLOAD_BYTES:
+        message = f"takes {size} bytes, but the limit is {MAX_PAYLOAD_BYTES}"
+        raise TooLarge(message, field=field, remedy="split the data among several actions")
 
 
 def _receipt_status(receipt: dict[str, Any]) -> str:

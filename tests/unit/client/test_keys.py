@@ -87,6 +87,11 @@ def forms(signer: Ed25519Signer) -> dict[str, bytes]:
     }
 
 
+def test_an_endless_file_is_not_read_as_a_key() -> None:
+    with pytest.raises(InvalidField, match="/dev/zero: is larger than 65536 bytes"):
+        load("/dev/zero")
+
+
 def test_other_key_encodings_are_accepted(tmp_path: Path) -> None:
     signer = generate()
     for name, data in forms(signer).items():

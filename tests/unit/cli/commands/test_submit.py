@@ -1,14 +1,17 @@
-"""The ``submit`` command tells a refusal from an unknown outcome."""
+"""The ``submit`` command names the line of an unusable payload, and tells a refusal from an unknown outcome."""
 
 from __future__ import annotations
+
+import json
+from pathlib import Path
 
 import pytest
 from aiohttp import web
 
-from agentworld_cli.commands.submit import _send
+from agentworld_cli.commands.submit import _read_actions, _send
 from agentworld_cli.formats import Output
 from agentworld_client.gateway import GatewayClient
-from agentworld_core.errors import NotAvailable, TimedOut
+from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from tests.unit.client.scripted import scripted
 from tests.unit.node.material import registrations
 
@@ -20,3 +23,15 @@ async def test_the_outcome_is_unknown_if_the_gateway_is_not_available(capsys: py
         with pytest.raises(TimedOut, match=f"--nonce {actions[0].nonce}"):
             await _send(client, actions, wait=True, output=Output.table)
     assert "unknown" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [("x" * 100_000, ": takes 100008 bytes"), (json.loads("[" * 20 + "]" * 20), r"\.a.*: is nested deeper")],
+    ids=["large", "deep"],
+)
+def test_a_payload_that_no_action_can_carry_is_named_by_its_line(tmp_path: Path, value: object, message: str) -> None:
+    file = tmp_path / "actions.jsonl"
+    file.write_text("\n".join(json.dumps({"kind": "a.b", "payload": {"a": item}}) for item in (1, value)))
+    with pytest.raises(AgentWorldError, match=rf"actions.jsonl, line 2\.payload{message}"):
+        _read_actions(file)
