@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld.studies.prompts import Prompt
+from agentworld.studies.repeats import CHANGED
 from agentworld.world import World
 from agentworld_client.mcp.notes import build_note
 from agentworld_core.dataclass import dataclass
@@ -18,7 +19,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import is_id
 
 # A note has the settings of the request beside these fields.
-_RESERVED_SETTINGS = ("agent", "answer", "error", "failure", "messages", "model", "response", "round", "usage")
+_RESERVED_SETTINGS = ("agent", "answer", "error", "failure", "messages", "model", "response", "round", "usage", CHANGED)
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,8 @@ Each line is a JSON object with one key:
 
 - ``start``: the ``format``, the ``setup`` and the ``options`` of one start, such as the budget. The first start of a
   branch has no options, and the answers after it are inherited.
-- ``answer``: an Answer. Answers are never removed, so a turn has one for each question that was asked in it.
+- ``answer``: an Answer. Answers are never removed, so a turn has one for each question that was asked in it. Its
+  request may refer to that of the agent's previous answer, as ``repeats`` describes.
 - ``turn``: a PlayedTurn, which extends the current run. Its ``answer`` is an index into the journal's answers. A
   skipped turn has no line.
 - ``rewind``: the current run keeps only this many turns, because a start has taken another course after them.
@@ -15,17 +16,20 @@ Each line is a JSON object with one key:
   has stopped for its lost turns, ``retracted`` has the indexes of their answers, which no later start takes.
 
 Format 1, which release 0.4.0 wrote, has no turns, and a single answer for each turn. ``turns`` reads all formats.
+Before format 3, all requests are whole, and an answer of such a format also gets a whole note in its transcript.
 """
 
 from __future__ import annotations
 
 import json
 import os
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
+from agentworld.studies.repeats import Requests
 from agentworld_core.errors import InvalidField, Unsupported
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import is_hash
@@ -35,7 +39,7 @@ from agentworld_util.own_files import describe_contents, list_own
 
 JOURNAL = "answers.log"  # a file that ends in .jsonl would be taken for an agent's transcript
 ARCHIVE = "world.tar"
-FORMAT = 2
+FORMAT = 3
 _UNRECORDED_PROTOCOL_VERSION = 6  # the journals of 0.4.0 do not name their version
 
 
@@ -101,6 +105,7 @@ class Record:
         self.turns: list[PlayedTurn] = []
         self.unplayed: dict[tuple[int, str], Answer] = {}
         self._indexes: dict[int, int] = {}  # of the answers, by their id()
+        self._requests = defaultdict[str, Requests](Requests)
         self.retracted: set[int] = set()
         self.has_ended = self.is_finished = False
         self.ending: Ending | None = None
@@ -125,7 +130,7 @@ class Record:
                 self.options, self.first_round, self.format = options, first_round, entry["start"]["format"]
                 self.is_branch = self.is_branch or not options
             case {"answer": dict(fields)} if self.setup:
-                answer = Answer(**fields)
+                answer = Answer(**fields | {"request": self._requests[fields["agent"]].add(fields["request"])})
                 self._indexes[id(answer)] = len(self.answers)
                 self.answers.append(answer)
                 self.unplayed[answer.round, answer.agent] = answer
@@ -196,7 +201,7 @@ class Journal(Record):
 
     def add(self, answer: Answer) -> None:
         """Record an answer."""
-        self._append(_encode(answer=answer._asdict()))
+        self._append(_encode_answer(answer, self._requests[answer.agent]))
 
     def add_turn(self, turn: PlayedTurn) -> None:
         """Record a turn of this start, unless the current run has it. Like the start, it waits for a confirmation."""
@@ -279,7 +284,10 @@ def copy_rounds(source: Path, directory: Path, *, first_round: int) -> None:
         return
     _create_directory(directory)
     lines = [_encode_start(parent.setup, {}, first_round=first_round)]
-    lines += [_encode(answer=answer._asdict()) for answer in answers]
+    requests = defaultdict[str, Requests](Requests)
+    for answer in answers:
+        lines.append(_encode_answer(answer, requests[answer.agent]))
+        requests[answer.agent].add(answer.request)
     write_atomically(directory / JOURNAL, b"".join(lines), mode=0o600, replace=False)
 
 
@@ -291,6 +299,10 @@ def _create_directory(directory: Path) -> None:
 
 def _encode_start(setup: dict[str, Any], options: dict[str, Any], *, first_round: int) -> bytes:
     return _encode(start={"format": FORMAT, "setup": setup, "options": options, "first_round": first_round})
+
+
+def _encode_answer(answer: Answer, requests: Requests) -> bytes:
+    return _encode(answer=answer._asdict() | {"request": requests.shorten(answer.request)})
 
 
 def _encode(**entry: Any) -> bytes:

@@ -24,10 +24,10 @@ from agentworld.studies.prompts import (
     describe_lost_turn,
 )
 from agentworld.studies.recorded_builds import read_recorded_builds
+from agentworld.studies.repeats import RequestNotes, Requests
 from agentworld.studies.responses import read_response
 from agentworld.studies.seats import Observation, Seat, limit_public_events
 from agentworld.world import PROTOCOL_VERSION, World
-from agentworld_client.mcp.notes import build_note, ignoring_environment
 from agentworld_client.mcp.server import WorldServer, serving
 from agentworld_client.mcp.tool_schemas import without_client_prefix
 from agentworld_client.mcp.usage import find_outcome
@@ -76,6 +76,8 @@ class _Game:
         limit = limit_public_events(len(design.agents))
         self._seats = {agent: Seat(server, agent, limit=limit) for agent in design.agents}
         self._histories: dict[str, list[dict[str, str]]] = {agent: [] for agent in design.agents}
+        self._notes = {agent: RequestNotes() for agent in design.agents}
+        self._transcribed = {agent: Requests() for agent in design.agents}
         self._omitted = dict.fromkeys(design.agents, 0)  # in the latest turn
         self._total_omitted = self._incomplete_pages = 0
 
@@ -117,7 +119,7 @@ class _Game:
             if (messages := build_messages(self._design.prompt, turn)) is None:
                 return Question(number, agent, seen.text, None, None)
             request = {name: value for name, value in {"messages": messages, **fields}.items() if value is not None}
-            return Question(number, agent, seen.text, request, build_note(request))
+            return Question(number, agent, seen.text, request, self._notes[agent].build(request))
 
         seen = await seat.observe()
         question, answer, state_root = build_question(seen), None, self._world.state_root
@@ -144,10 +146,10 @@ class _Game:
         seat.results = [result for result, _ in done]
         seat.complaint = describe_lost_turn(reply.failure, reply.error)
         self._histories[agent].append({"role": "assistant", "content": reply.text})
-        note = answer.request | answer.model_settings | reply.note
-        note.update(model=answer.model, round=answer.round)
-        with ignoring_environment():
-            self._server.note(agent, **note)
+        requests = self._transcribed[agent]
+        request = requests.shorten(answer.request) if answer.format > 2 else answer.request
+        requests.add(answer.request)
+        seat.note(request | answer.model_settings | reply.note | {"model": answer.model, "round": answer.round})
         calls = [
             {"tool": tool, "arguments": arguments, "result": result}
             for (tool, arguments), result in zip(reply.calls, seat.results, strict=True)

@@ -12,8 +12,10 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
+from agentworld.studies.repeats import CHANGED
 from agentworld_client.events import Event
 from agentworld_client.formats.json_format import document
+from agentworld_client.mcp.notes import build_note, ignoring_environment
 from agentworld_client.mcp.player import READ_ONLY_TOOLS
 from agentworld_client.mcp.quoting import describe_event
 from agentworld_client.mcp.server import WorldServer, classify_failure
@@ -107,6 +109,15 @@ class Seat:
         if error is not None:
             return answer, classify_failure(error)
         return answer, None if tool in READ_ONLY_TOOLS else "acted"
+
+    def note(self, fields: dict[str, Any]) -> None:
+        """End the turn with a note of recorded values, whose keys are removed already."""
+        with ignoring_environment():
+            if CHANGED in fields:  # a text that was cut within a word could look like a key
+                note = build_note(fields | {CHANGED: None}) | {CHANGED: fields[CHANGED]}
+                self._server._records[self._agent].write(note=note)
+            else:
+                self._server.note(self._agent, **fields)
 
     def _is_message(self, event: Event) -> bool:
         return event.kind == MESSAGE_SENT and event.payload["to"] == self._agent

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from agentworld.studies.answer_text import list_thoughts
 from agentworld.studies.journal import JOURNAL, PlayedTurn, Record, read_record
+from agentworld.studies.repeats import Requests
 from agentworld.studies.responses import field_at, read_response
 from agentworld_client.mcp.notes import count_tokens
 from agentworld_client.mcp.transcript import find_transcripts
@@ -126,7 +127,7 @@ def _read_transcripts(path: Path) -> tuple[list[Row], bool | None]:
 
 def _convert_transcript(agent: str, turns: Sequence[RecordedTurn]) -> Iterator[tuple[tuple[int, int], Row]]:
     """Yield each row with the heights of its first and last call. A call without a note gets a row of its own."""
-    heights = (0, 0)
+    heights, requests = (0, 0), Requests()
     for turn in turns:
         calls = [{**entry, "result": entry.get("answer")} for entry in turn.entries]
         if not turn.has_note:
@@ -138,7 +139,12 @@ def _convert_transcript(agent: str, turns: Sequence[RecordedTurn]) -> Iterator[t
             heights = calls[0].get("height", 0), calls[-1].get("height", 0)
         if "study" in turn.note:  # the study has looked on the model's behalf
             calls = calls[1:]
-        yield heights, _build_row(agent, turn.model, note=turn.note, calls=calls, outcome=turn.outcome)
+        try:
+            note = requests.add(turn.note)
+        except ValueError, TypeError, LookupError:
+            message = f"has a note in round {turn.note.get('round')} that does not fit the previous one"
+            raise InvalidField(message, field=f"{agent}.jsonl", remedy="use the original, unmodified file") from None
+        yield heights, _build_row(agent, turn.model, note=note, calls=calls, outcome=turn.outcome)
 
 
 def _build_row(

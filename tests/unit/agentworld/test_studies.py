@@ -223,7 +223,7 @@ def test_another_study_is_refused_without_a_request_or_a_write(study, recorded):
         ("ada.jsonl", "fp_1", "changed after the run: ada.jsonl"),
         ("answers.log", "fp_1", "but the run ended with"),
         ("answers.log", '"situation"', "line 2: is damaged"),
-        ("answers.log", '"format": 2', "written by a later release"),
+        ("answers.log", '"format": 3', "written by a later release"),
     ],
 )
 def test_a_rerun_notices_an_edited_file(study, recorded, name, old, message):
