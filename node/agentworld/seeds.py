@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
-from agentworld_client.scripts.script_calls import certain_spellings
+from agentworld_client.scripts.script_calls import RANDOM_FUNCTIONS, certain_spellings
 from agentworld_core.errors import InvalidField
 from agentworld_util.numpy_values import library_of
 
@@ -37,7 +37,6 @@ _REMEDIES = {
     "isdisjoint": "pass sorted(...) of it",
 }
 """The remedy for a refused seed, by the name of a method that it has."""
-_DRAWING = ("chance", "choice", "gauss", "randint", "random", "sample", "shuffle", "uniform")
 
 
 def parse_seed(seed: Any) -> Any:
@@ -101,5 +100,5 @@ def _may_draw(source: bytes) -> bool:
         tree = ast.parse(source)
     except SyntaxError, ValueError:  # the build has accepted the script, so this import never runs
         return False
-    spellings = {spelling for function in _DRAWING for spelling in certain_spellings(tree, function)}
+    spellings = {spelling for function in RANDOM_FUNCTIONS for spelling in certain_spellings(tree, function)}
     return any(ast.unparse(node) in spellings for node in ast.walk(tree) if isinstance(node, ast.Name | ast.Attribute))

@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 
 from agentworld_client.scripts.rule_names import parse_module, suggest_name
-from agentworld_client.scripts.script_calls import certain_spellings
+from agentworld_client.scripts.script_calls import RANDOM_FUNCTIONS, certain_spellings
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.generated_names import RESERVED_PREFIX
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
@@ -76,7 +76,6 @@ _TYPING_REMEDIES = {
         "annotations are not available at run time",
     ),
 }
-_RANDOM_FUNCTIONS = ("chance", "choice", "gauss", "randint", "random", "sample", "shuffle", "uniform")
 # For each rule decorator: the number of arguments that the rule gets, their description, and their usual names.
 _RULE_SIGNATURES = {
     "on": (2, "the state and the action", "state, action"),
@@ -477,7 +476,7 @@ def _find_undefined_names(name: str, tree: ast.Module) -> Iterator[InvalidField]
     for first in () if "*" in defined else first_uses.values():
         suggestions = difflib.get_close_matches(first.id, defined, 1)
         remedy = f"did you mean {suggestions[0]}?" if suggestions else "define or import it"
-        if first.id in (*_RULE_SIGNATURES, *_RANDOM_FUNCTIONS, "emit", "refuse", "sha256", "start", "view"):
+        if first.id in (*_RULE_SIGNATURES, *RANDOM_FUNCTIONS, "emit", "refuse", "sha256", "start", "view"):
             remedy = f"add `from agentworld import {first.id}`"
         elif first.id in find_defined_names(ast.walk(tree)):
             remedy = "move it out of `if TYPE_CHECKING:`, or write the type in quotes"

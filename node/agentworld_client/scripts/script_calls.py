@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.description import may_name_recipients
 
+RANDOM_FUNCTIONS = ("chance", "choice", "gauss", "randint", "random", "sample", "shuffle", "uniform")
 _NAMING_NODES = (ast.Name, ast.Attribute, ast.Call, ast.arg, ast.FunctionDef, ast.ClassDef, ast.Import, ast.ImportFrom)
 _listed_nodes = WeakKeyDictionary[ast.Module, list[ast.AST]]()
 
