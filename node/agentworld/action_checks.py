@@ -11,12 +11,13 @@ import ast
 import functools
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
-from agentworld.chain import MemoryChain, identify_rules
+from agentworld.chain import MemoryChain
 from agentworld.event_kinds import BUILT_IN_ACTION_KINDS
-from agentworld.fast.encoding import is_flat, read
+from agentworld.fast.encoding import read
 from agentworld.fast.journal import Receipts
+from agentworld.fast.payload_check import PayloadCheck
 from agentworld.modules import ScriptSource
 from agentworld.views import cached_description
 from agentworld_client.description import payloads_of
@@ -28,20 +29,11 @@ from agentworld_core.world.modules.apply import ACTION_TAKEN
 from agentworld_core.world.modules.manifest import POST_EVENT
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.rule_schema import rules_for_actions, rules_triggered_by
-from agentworld_core.world.payloads import refusal
 
 _MAX_CACHED = 4096
-_MAX_CACHED_PAYLOAD_BYTES = 64
 _LIMITS = frozenset({"minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems"})
 _MISSING_FIELD = re.compile(r"\S+ refuses it: (\S+) needs (another field|\S+)")
 _REMEDY = "correct the action; to get a refusal instead, create the world with strict=False"
-
-
-class _Shape(NamedTuple):
-    """The schemas of a kind without their limits, and the fields for which the type alone does not decide."""
-
-    schemas: list[dict[str, Any]]
-    compound_fields: frozenset[str]
 
 
 class ActionChecker:
@@ -52,28 +44,33 @@ class ActionChecker:
         self._is_strict = chain.reporter.strict
         self._height = -1
         self._rules: object = None
-        self._shapes: BoundedDict[str, _Shape] = BoundedDict(max_size=_MAX_CACHED)
-        self.accepted: set[object] = set()
-        """Kinds with the names and types of their fields, or with a short payload, that have passed the check."""
+        self._checks: BoundedDict[str, list[PayloadCheck]] = BoundedDict(max_size=_MAX_CACHED)
+        self.encodings: dict[object, bytes] = {}
+        """The encodings of recurring payloads that have passed, in a fast world, whose rules never change."""
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**vars(self), "_height": -1, "_rules": None, "accepted": set()}
+        return {
+            **vars(self),
+            "_height": -1,
+            "_rules": None,
+            "_checks": BoundedDict(max_size=_MAX_CACHED),
+            "encodings": {},
+        }
 
     def check(self, kind: str, payload: Mapping[str, Any], data: bytes) -> None:
         """Raise InvalidField if a payload is malformed. ``data`` is its encoding. This runs for every action."""
-        signature = (kind, *payload, *map(type, payload.values()))
-        if signature in self.accepted or (kind, data) in self.accepted or not self._is_strict:
+        if not self._is_strict:
             return
-        shape, sent = self._shape_of(kind), read(data)
-        for schema in shape.schemas:
-            if reason := refusal(kind, schema, sent):
+        if self._chain.state.height != self._height:
+            self._height = self._chain.state.height
+            if (rules := self._chain.identify_rules()) != self._rules:
+                self._rules = rules
+                self._checks.clear()
+        if (checks := self._checks.get(kind)) is None:
+            checks = self._checks[kind] = [PayloadCheck(kind, schema) for schema in self._find_schemas(kind)]
+        for check in checks:
+            if reason := check.refusal(payload, data):
                 raise InvalidField(reason if reason.startswith(kind) else f"{kind}: {reason}", remedy=_REMEDY)
-        if len(self.accepted) >= _MAX_CACHED:
-            self.accepted.clear()
-        if shape.compound_fields.isdisjoint(payload):
-            self.accepted.add(signature)
-        elif len(data) <= _MAX_CACHED_PAYLOAD_BYTES and is_flat(sent):  # choices recur, unlike positions
-            self.accepted.add((kind, data))
 
     def check_receipts(self, actions: Sequence[ActionEnvelope], receipts: Sequence[Receipt]) -> None:
         """Raise InvalidField if a rule has read a field that its action lacks. Only running the rule can show that."""
@@ -92,32 +89,20 @@ class ActionChecker:
     def _may_have_read(self, action: ActionEnvelope, field: str) -> bool:
         """Return whether a refusal is about a field. A rule may itself refuse with words such as "needs gold"."""
         words = f"{action.action_kind} needs {field}".encode()
-        is_own_refusal = any(words in source for code in self._scripts.values() for source in _sources_of(code))
+        is_own_refusal = any(words in source for code in self._scripts.values() for source in code.sources)
         return not is_own_refusal and field not in read(action.payload_cbor)
 
-    def _shape_of(self, kind: str) -> _Shape:
-        state = self._chain.state
-        if state.height != self._height and (rules := identify_rules(state.tree)) != self._rules:
-            self._rules = rules
-            self._shapes.clear()
-            self.accepted.clear()
-        self._height = state.height
-        if (shape := self._shapes.get(kind)) is None:
-            by_module, table = payloads_of(cached_description(state.tree), kind), open_table(state.tree)
-            if kind == AGENT_LEAVE and table is not None and table.handles(kind):  # its rules may take any fields
-                by_module.pop("", None)
-            schemas = [_without_limits(schema) for schema in by_module.values() if "properties" in schema]
-            is_custom = by_module and kind not in BUILT_IN_ACTION_KINDS
-            if is_custom and not schemas and (fields := self._find_read_fields(kind, list(by_module))) is not None:
-                schemas = [{"properties": {field: {} for field in fields}, "additionalProperties": False}]
-            compound = (
-                name
-                for schema in schemas
-                for name, field in schema["properties"].items()
-                if field.keys() & {"enum", "items", "additionalProperties"}
-            )
-            shape = self._shapes[kind] = _Shape(schemas, frozenset(compound))
-        return shape
+    def _find_schemas(self, kind: str) -> list[dict[str, Any]]:
+        """Return the schemas of a kind without their limits."""
+        tree = self._chain.state.tree
+        by_module, table = payloads_of(cached_description(tree), kind), open_table(tree)
+        if kind == AGENT_LEAVE and table is not None and table.handles(kind):  # its rules may take any fields
+            by_module.pop("", None)
+        schemas = [_without_limits(schema) for schema in by_module.values() if "properties" in schema]
+        is_custom = by_module and kind not in BUILT_IN_ACTION_KINDS
+        if is_custom and not schemas and (fields := self._find_read_fields(kind, list(by_module))) is not None:
+            return [{"properties": {field: {} for field in fields}, "additionalProperties": False}]
+        return schemas
 
     def _find_read_fields(self, kind: str, module_ids: Sequence[str]) -> list[str] | None:
         """Return the fields that the rules for a kind read from ``action.payload``, or None if they may read any."""
@@ -125,14 +110,10 @@ class ActionChecker:
         if table is None or table.subscribers_of(POST_EVENT, (ACTION_TAKEN,)):
             return None
         found = [
-            _find_fields(_sources_of(self._scripts[module_id]), kind) if module_id in self._scripts else None
+            _find_fields(self._scripts[module_id].sources, kind) if module_id in self._scripts else None
             for module_id in module_ids
         ]
         return None if None in found else sorted({field for fields in found for field in fields or ()})
-
-
-def _sources_of(code: ScriptSource) -> tuple[bytes, ...]:
-    return code.source, *code.imports.values()
 
 
 def _without_limits(schema: Mapping[str, Any]) -> dict[str, Any]:

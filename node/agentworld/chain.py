@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+import dataclasses
+import functools
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from agentworld.failures import Reporter, find_failures, find_limit_remedy
@@ -19,12 +21,28 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Recei
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.modules.module_table import ModuleTable, open_table
+from agentworld_core.world.modules.module_table import ModuleTable, last_beat, open_table
+from agentworld_core.world.modules.output import kinds_of
+from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.state import read_rules
+from agentworld_core.world.state import BeatRecord, Record, read_rules
 from agentworld_core.world.tree import Tree
 
 _ENVELOPE_BYTES = 512  # an upper bound for the size of an action without its payload
+
+Cause = tuple[Any, Receipt]
+"""An action, which in a fast world may be unsigned, with its receipt."""
+
+
+def select_events(events: Iterable[WorldEvent], is_wanted: Callable[[str], bool]) -> list[WorldEvent]:
+    """Return the events that have a wanted kind. An event of a module has two."""
+    return [event for event in events if any(map(is_wanted, kinds_of(event)))]
+
+
+@functools.lru_cache(maxsize=64)
+def match_kinds(patterns: tuple[str, ...]) -> Callable[[str], bool]:
+    """Return a function that tells whether a kind matches one of the patterns. Without any, all kinds do."""
+    return functools.lru_cache(1024)(lambda kind: any(kind_matches(pattern, kind) for pattern in patterns or ("*",)))
 
 
 def identify_rules(tree: Tree) -> tuple[ModuleTable | None, int]:
@@ -71,6 +89,42 @@ class MemoryChain:
         self._replayed = height, tree
         return tree
 
+    def read_record[R: Record](self, kind: type[R], name: str = "", *, height: int | None = None) -> R | None:
+        """Return a record of the state after the block at ``height``, or None if it does not exist."""
+        return kind.read(self.state_at(height), name)
+
+    def identify_rules(self) -> tuple[ModuleTable | None, int]:
+        """Return the active modules and the protocol version."""
+        return identify_rules(self.state.tree)
+
+    def last_beat(self) -> BeatRecord | None:
+        """Return the record that tells when the next beat is due, or None if no module subscribes to beats."""
+        return last_beat(self.state.tree)
+
+    def time_at(self, height: int) -> int:
+        """Return the timestamp of a block."""
+        return self.blocks[height - 1][0].block.timestamp_ms
+
+    def actions_at(self, height: int) -> Sequence[Any]:
+        """Return the actions of a block, which in a fast world may be unsigned."""
+        return self.blocks[height - 1][0].batch.actions
+
+    def bundle_at(self, height: int, actions: Iterable[Any]) -> BlockBundle:
+        """Return a block with only some of its actions."""
+        bundle = self.blocks[height - 1][0]
+        return dataclasses.replace(bundle, batch=dataclasses.replace(bundle.batch, actions=tuple(actions)))
+
+    def select(
+        self, height: int, is_wanted: Callable[[str], bool], causes: list[Cause] | None = None
+    ) -> list[WorldEvent]:
+        """Return the events of a block that have a wanted kind. Their actions are added to ``causes``."""
+        bundle, events, receipts = self.blocks[height - 1]
+        selected = select_events(events, is_wanted)
+        if selected and causes is not None:
+            ids = {event.caused_by for event in selected}
+            causes += [cause for cause in zip(bundle.batch.actions, receipts, strict=True) if cause[0].action_id in ids]
+        return selected
+
     def refusal(self, action: ActionEnvelope, registering: Collection[str] = ()) -> AgentWorldError | None:
         """Return the error with which a gateway would reject an action immediately, or None if it would accept it.
 
@@ -81,6 +135,12 @@ class MemoryChain:
         except AgentWorldError as error:
             return error
         return None
+
+    def advance(self, actions: Sequence[ActionEnvelope], until: int) -> tuple[Receipt, ...]:
+        """Commit a block for each beat before the time ``until``, and then the actions at that time."""
+        while (beat := self.last_beat()) is not None and beat.due_ms < until:
+            self.commit((), time_ms=max(beat.due_ms, self.state.time_ms))
+        return self.commit(actions, time_ms=until)
 
     def commit(self, actions: Sequence[ActionEnvelope], *, time_ms: int) -> tuple[Receipt, ...]:
         """Commit the actions, split over several blocks if they exceed a block's limits, and return their receipts.
@@ -157,11 +217,14 @@ class MemoryChain:
         if self.rule_listeners and identify_rules(before) != identify_rules(self.state.tree):
             for listener in self.rule_listeners:
                 listener()
+        self._wake_waiters()
+        return execution
+
+    def _wake_waiters(self) -> None:
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        return execution
 
     def _count_fitting(self, actions: Sequence[ActionEnvelope]) -> int:
         """Return how many of the first actions fit within a block's limits on count and size."""

@@ -82,15 +82,9 @@ class Reporter:
             )
             self.report_mistake(RuleFailed(message, (), receipts))
 
-    def report_unknown_name(self, message: str) -> None:
-        """Raise NotFound, or warn, about a name that is probably a typo."""
-        if self.strict:
-            raise NotFound(message)
-        warn(UserWarning(message), self._registry)
-
     def report_mistake(self, error: AgentWorldError) -> None:
-        """Raise an error, or warn about it. The rules of a recorded study must be able to run again in spite of it."""
-        if self.strict and not self._accepts_mistakes:
+        """Raise an error, or warn about it. The rules of a recorded study may have any mistake but an unknown name."""
+        if self.strict and (isinstance(error, NotFound) or not self._accepts_mistakes):
             raise error
         warn(UserWarning(str(error)), self._registry)
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 
-from agentworld.chain import MemoryChain
+from agentworld.chain import Cause, MemoryChain, match_kinds
 from agentworld.event_index import EventIndex
 from agentworld.timing.busy_loops import BusyLoops
 from agentworld.timing.timekeeper import Timekeeper
@@ -29,6 +29,7 @@ from agentworld_client.identity.player_requests import (
     unknown_action_error,
     world_document,
 )
+from agentworld_client.query.extent import Gateway
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
 from agentworld_client.visibility import PlayerState, read_own_rows, visible_receipt
@@ -66,7 +67,8 @@ class MemoryGateway(GatewayClient):
         self._waiting: list[tuple[ActionEnvelope, asyncio.Future[_Outcome]]] = []
         self._registering = set[str]()  # the agents whose registration is waiting
         self._events = EventIndex(chain)
-        self._latest_document: dict[str, Any] = {"height": 0}
+        self._latest_height = 0
+        self._latest_documents: dict[tuple[str, ...], dict[str, Any] | None] = {}  # by the wanted kinds
         self.timekeeper = Timekeeper(chain)
         self._busy_loops = BusyLoops(chain, self.timekeeper)
 
@@ -86,7 +88,7 @@ class MemoryGateway(GatewayClient):
 
     async def block(self, block: str | int) -> BlockBundle:
         if isinstance(block, int) and 1 <= block <= self._chain.state.height:
-            return self._chain.blocks[block - 1][0]
+            return self._chain.bundle_at(block, self._chain.actions_at(block))
         for bundle, *_ in self._chain.blocks:
             if block in (bundle.block.height, str(bundle.block.height), block_hash_of(bundle.block)):
                 return bundle
@@ -146,11 +148,26 @@ class MemoryGateway(GatewayClient):
     def _select_events(self, height: int, wanted: EventFilter, *, is_shared: bool) -> dict[str, Any] | None:
         """Return the matching part of a block's document. ``is_shared`` means that all agents may be reading it."""
         if not is_shared:
-            return wanted.block(events_document(*self._chain.blocks[height - 1]))
-        if self._latest_document["height"] != height:
-            self._latest_document = events_document(*self._chain.blocks[height - 1])
-        block: dict[str, Any] | None = document(wanted.block(self._latest_document))  # the caller may change this copy
-        return block
+            block = self._build_document(height, wanted.kinds)
+            return block and wanted.block(block)
+        if self._latest_height != height:
+            self._latest_height, self._latest_documents = height, {}
+        if wanted.kinds not in self._latest_documents:
+            self._latest_documents[wanted.kinds] = self._build_document(height, wanted.kinds)
+        block = self._latest_documents[wanted.kinds]
+        return block and document(wanted.block(block))  # the caller may change this copy
+
+    def _build_document(self, height: int, kinds: tuple[str, ...]) -> dict[str, Any] | None:
+        """Return the document of a block with only the events of some kinds, or None if it has none."""
+        chain = self._chain
+        if not kinds:
+            return events_document(*chain.blocks[height - 1])
+        causes: list[Cause] = []
+        if not (events := chain.select(height, match_kinds(kinds), causes)):
+            return None
+        bundle = chain.bundle_at(height, [action for action, _ in causes])
+        block = events_document(bundle, events, [receipt for _, receipt in causes])
+        return block | {"actions": len(chain.actions_at(height))}
 
     async def _list_events(self, wanted: EventFilter, start: int, last: int) -> tuple[list[dict[str, Any]], int]:
         last = min(last, start + MAX_PAGE_BLOCKS - 1)
@@ -323,6 +340,9 @@ class MemoryGateway(GatewayClient):
 
     async def _request(self, method: str, path: str, **_: object) -> bytes:
         raise NotAvailable(f"an in-process world does not support {method} {path}")
+
+
+Gateway.register(MemoryGateway)  # otherwise, each isinstance() of a reader inspects all members of the protocol
 
 
 def _describe_events(wanted: EventFilter) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from agentworld.action_checks import ActionChecker
@@ -9,6 +10,7 @@ from agentworld.chain import MemoryChain
 from agentworld.event_kinds import check_action_kinds
 from agentworld.fast.actions import NO_PAYLOAD, FastAction
 from agentworld.fast.encoding import write_payload
+from agentworld.fast.payload_check import MAX_CACHED_PAYLOADS, may_recur
 from agentworld.views import view_of
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.rule_failures import RuleFailedWarning
@@ -17,8 +19,7 @@ from agentworld_core.ids import is_kind
 from agentworld_core.messages import MAX_PAYLOAD_BYTES, ActionEnvelope, Receipt
 from agentworld_util.numpy_values import to_builtin
 
-_MAX_VALID_KINDS = 1024
-_valid_kinds: set[str] = set()
+_is_kind = functools.lru_cache(maxsize=1024)(is_kind)
 _create_object = object.__new__
 
 
@@ -77,31 +78,28 @@ class FastWorldAgent(WorldAgent):
     """The handle of an agent in a fast world. Its actions are signed only when the run is verified."""
 
     def action(self, kind: str, /, **payload: Any) -> ActionEnvelope:
-        agent = self._agent
-        data = _encode_payload(payload) if payload else NO_PAYLOAD
-        if data is None:
-            data = _encode_payload(to_builtin(payload))
-        if data is None or (kind not in _valid_kinds and not _check_kind(kind)):
+        key = (kind, *payload.items(), *map(type, payload.values())) if payload else kind
+        try:
+            data = self._checker.encodings.get(key)
+        except TypeError:  # the payload has a list or a dict
+            data = None
+        if data is None and (data := self._encode(kind, payload, key)) is None:
             return super().action(kind, **payload)  # this raises the usual error, or leaves the decision to the kernel
-        if payload or (kind,) not in self._checker.accepted:  # the call would cost several percent of a simple action
-            self._checker.check(kind, payload, data)
+        agent = self._agent
         action = _create_object(FastAction)  # calling the class would take twice as long
         action.agent, action.action_kind, action.payload_cbor = agent, kind, data
-        action.timestamp_ms, action.world_id = self._chain.state.time_ms, agent.world_id
+        action.timestamp_ms, action.world_id, action.known_id = self._chain.state.time_ms, agent.world_id, ""
         action.nonce = agent._nonce = agent._nonce + 1  # noqa: SLF001 - signed actions use the same sequence
         return action  # type: ignore[return-value]
 
-
-def _encode_payload(payload: dict[str, Any]) -> bytes | None:
-    """Encode a payload, or return None if it is too large or not plain data."""
-    data = write_payload(payload)
-    return None if data is None or len(data) > MAX_PAYLOAD_BYTES else data
-
-
-def _check_kind(kind: str) -> bool:
-    """Return whether an action kind is well-formed, and remember it if so."""
-    if not is_kind(kind):
-        return False
-    if len(_valid_kinds) < _MAX_VALID_KINDS:
-        _valid_kinds.add(kind)
-    return True
+    def _encode(self, kind: str, payload: dict[str, Any], key: object) -> bytes | None:
+        """Check and encode a payload. Return None if it is too large or not plain data, or if the kind is invalid."""
+        data = write_payload(payload) if payload else NO_PAYLOAD
+        if data is None:
+            data = write_payload(to_builtin(payload))
+        if data is None or len(data) > MAX_PAYLOAD_BYTES or type(kind) is not str or not _is_kind(kind):
+            return None
+        self._checker.check(kind, payload, data)
+        if len(self._checker.encodings) < MAX_CACHED_PAYLOADS and may_recur(payload, data):
+            self._checker.encodings[key] = data
+        return data

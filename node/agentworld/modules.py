@@ -40,6 +40,11 @@ class ScriptSource(NamedTuple):
     imports: Mapping[str, bytes]
     origin: Origin | None = None
 
+    @property
+    def sources(self) -> tuple[bytes, ...]:
+        """The source of the script, and then that of each file that it imports."""
+        return self.source, *self.imports.values()
+
 
 LoadedModule = ScriptSource | GenesisModule
 

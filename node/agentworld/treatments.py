@@ -59,10 +59,10 @@ def _find_lack_of_effect(name: str, scripts: Sequence[ScriptSource], tree: Tree)
     """Return an error if a parameter can influence none of the scripts that define it."""
     is_in_start = False
     for code in scripts:
-        sources, record = (code.source, *code.imports.values()), ModuleStateRecord.read(tree, script_id(code.path.stem))
-        if can_reach(sources, name, with_start=record is None or not record.state):
+        record = ModuleStateRecord.read(tree, script_id(code.path.stem))
+        if can_reach(code.sources, name, with_start=record is None or not record.state):
             return None
-        is_in_start = is_in_start or can_reach(sources, name, with_start=True)
+        is_in_start = is_in_start or can_reach(code.sources, name, with_start=True)
     files = " or ".join(code.path.name for code in scripts)
     if is_in_start:
         message = f"would have no effect, because {files} uses it only in start(...), and a fork keeps the state"

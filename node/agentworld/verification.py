@@ -140,7 +140,7 @@ def _replay_from(
     kernel = MemoryChain(genesis, signer, timed or engine, reporter=collector)
     for bundle, events, receipts in progress_bar(run.blocks, "blocks") if progress else run.blocks:
         height, first_block = bundle.block.height, len(kernel.blocks)
-        actions = [*map(to_signed, run.actions_at(height) if isinstance(run, FastChain) else bundle.batch.actions)]
+        actions = [*map(to_signed, run.actions_at(height))]
         collector.failures = []
         if timed is not None and step_ms is not None:
             timed.deadline = Deadline(_CLOCK, step_ms, min_cpu_ms=step_ms)

@@ -86,9 +86,9 @@ class Rules:
     def list_sources(self, scripts: Mapping[str, ScriptSource]) -> Iterator[bytes]:
         """Yield the files of a world's ``scripts``, and then those of its other inherited modules."""
         for code in scripts.values():
-            yield from (code.source, *code.imports.values())
+            yield from code.sources
         for code in self._restore(set(scripts)):
-            yield from (code.source, *code.imports.values())
+            yield from code.sources
 
     def _restore(self, known_ids: set[str]) -> Iterator[ScriptSource]:
         for module_id, deployed in self._deployed.items():

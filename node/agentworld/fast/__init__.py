@@ -9,5 +9,5 @@ An action or a beat takes one of two paths, which share one mutable state (``dra
 
 ``chain`` puts the actions into unsigned blocks, and ``journal`` builds their receipts and events only on demand.
 ``memory``, ``escapes`` and ``caches`` reset the objects of a script between its calls.
-``stand_ins`` postpones the build of a script for new parameter values.
+``payload_check`` remembers valid payloads. ``stand_ins`` postpones the build of a script for new parameter values.
 """

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import field
+
+from cbor2 import dumps
+
 from agentworld_client.submit import Agent
 from agentworld_core.codec import encode_value
 from agentworld_core.dataclass import dataclass
@@ -23,6 +27,7 @@ class FastAction:
     nonce: int
     timestamp_ms: int
     world_id: str
+    known_id: str = field(default="", init=False, compare=False, repr=False)
 
     def __hash__(self) -> int:
         return hash((self.actor_id, self.nonce))
@@ -40,9 +45,12 @@ class FastAction:
     @property
     def action_id(self) -> str:
         """The id of the signed action. Encoding a plain list is several times faster than building the envelope."""
-        header = [_SCHEMA_NUMBER, self.world_id, "", self.actor_id, self.action_kind]
-        body = [self.payload_cbor, content_id(self.payload_cbor), self.nonce, self.timestamp_ms]
-        return content_id(encode_value([*header, *body, b"", self.public_key]))
+        if not self.known_id:
+            agent, payload = self.agent, self.payload_cbor
+            header = _SCHEMA_NUMBER, self.world_id, "", agent.actor_id, self.action_kind
+            body = payload, content_id(payload), self.nonce, self.timestamp_ms
+            self.known_id = content_id(dumps([*header, *body, b"", agent.signer.public_key]))
+        return self.known_id
 
 
 AnyAction = FastAction | ActionEnvelope

@@ -9,9 +9,10 @@ import pytest
 
 from agentworld import world as worlds
 from agentworld.fast import outputs
+from agentworld.fast.encoding import write_stored
 from agentworld.world import RuleFailed, RunDiffers, World
 from agentworld_client.formats.json_format import document
-from agentworld_core.values import SORTED
+from agentworld_core.codec import decode_value, encode_value
 from agentworld_sandbox.migration_checks import describe_changes
 from tests.effort import seeds
 from tests.stored_values import STEPS, Model, as_message, shape, to_program
@@ -128,8 +129,8 @@ def test_a_fast_world_of_version_7_sorts_as_the_kernel_does(tmp_path, monkeypatc
     ],
 )
 def test_verify_finds_another_order_and_a_lost_tuple(tmp_path, monkeypatch, row, difference):
-    monkeypatch.setattr(outputs, "AS_GIVEN", SORTED)
-    monkeypatch.setattr(outputs, "is_flat", lambda _: False)
+    monkeypatch.setattr(outputs, "copy_value", lambda value, *_: decode_value(encode_value(value)))
+    monkeypatch.setattr(outputs.OutputStore, "_encode_state", lambda _, __, state: write_stored(state))
     world = create_world(tmp_path, Model(0), fast=True)
     world.agent("ada").act("shelf.put", box="c", program=to_program(row))
     with pytest.raises(RunDiffers, match=difference):
