@@ -237,6 +237,7 @@ async def _convert_and_validate(
         fields: Any = schemas.get(kind, {}).get("properties", {})
         raw_values = {name: value for name, value in payload.items() if isinstance(value, _RawValue)}
         payload |= {name: value.read(name, fields.get(name, {})) for name, value in raw_values.items()}
+        _check_payload(payload, "PAYLOAD")
         if not may_be_repeated and (refusal := module_refusal(description, kind, payload)):
             raise ActionNotTaken("denied", refusal, remedy=f"nothing was sent; see `agentworld submit --help {kind}`")
     return requested

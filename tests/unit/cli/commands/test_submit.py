@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from agentworld_cli.commands.submit import _read_actions, _send
+from agentworld_cli.commands.submit import _convert_and_validate, _parse_arguments, _read_actions, _send
 from agentworld_cli.formats import Output
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
@@ -35,3 +35,9 @@ def test_a_payload_that_no_action_can_carry_is_named_by_its_line(tmp_path: Path,
     file.write_text("\n".join(json.dumps({"kind": "a.b", "payload": {"a": item}}) for item in (1, value)))
     with pytest.raises(AgentWorldError, match=rf"actions.jsonl, line 2\.payload{message}"):
         _read_actions(file)
+
+
+async def test_an_argument_that_no_action_can_carry_is_refused_before_signing() -> None:
+    requested = _parse_arguments(["message.send", "to=bob", f"body={'x' * 100_000}"])
+    with pytest.raises(AgentWorldError, match=r"PAYLOAD: takes 1000\d\d bytes"):
+        await _convert_and_validate(None, requested, may_be_repeated=False)
