@@ -130,7 +130,8 @@ class Record:
                 self.options, self.first_round, self.format = options, first_round, entry["start"]["format"]
                 self.is_branch = self.is_branch or not options
             case {"answer": dict(fields)} if self.setup:
-                answer = Answer(**fields | {"request": self._requests[fields["agent"]].add(fields["request"])})
+                fields["request"] = self._requests[fields["agent"]].add(fields["request"])
+                answer = Answer(**fields)
                 self._indexes[id(answer)] = len(self.answers)
                 self.answers.append(answer)
                 self.unplayed[answer.round, answer.agent] = answer
