@@ -34,6 +34,7 @@ from tests.bench import (
     failover,
     fleet,
     greedy,
+    growth,
     joining,
     mesa_peer,
     release,
@@ -64,6 +65,7 @@ SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
     "age": age.measure_age,
     "mesa": mesa_peer.compare_with_mesa,
     "study": study.measure_study,
+    "growth": growth.measure_growth,
     "fleet": fleet.measure_fleet,
 }
 ONLY_BY_NAME = ("memory",)  # takes an hour

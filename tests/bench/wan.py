@@ -24,6 +24,7 @@ from pathlib import Path
 
 from tests.bench import cometbft_peer, wan_cases
 from tests.bench.report import Result
+from tests.bench.selection import select_cases
 from tests.bench.wan_cases import Trial
 from tests.integration.blackbox import isolation
 from tests.wan import network
@@ -87,18 +88,9 @@ STAGES = (
 CASES = {case.name: case for stage in STAGES for case in stage}
 
 
-def select_cases(text: str) -> list[str]:
-    """Return the names that begin with one of the comma-separated words, or all names if there is no word."""
-    prefixes = tuple(word.strip() for word in text.split(",") if word.strip()) or ("",)
-    for prefix in prefixes:
-        if not any(name.startswith(prefix) for name in CASES):
-            raise ValueError(f"WAN_CASES has the unknown case {prefix}; choose from {', '.join(CASES)}")
-    return [name for name in CASES if name.startswith(prefixes)]
-
-
 def measure_wan(work_dir: Path, quick: bool) -> list[Result]:
     """Run the selected cases. A case that fails gets a row that says so, and the others keep their figures."""
-    names = select_cases(os.environ.get("WAN_CASES", ""))
+    names = select_cases("WAN_CASES", CASES)
     if reason := network.prepare():
         raise RuntimeError(reason)
     if any(CASES[name].measure is wan_cases.compare_with_cometbft for name in names):

@@ -23,6 +23,15 @@ def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
     assert all(row["ours_seconds"] > 0 for row in rows)
 
 
+def test_quick_growth_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("GROWTH_CASES", "build-files,sweep-runs,connect")
+    assert main(["--quick", "--only", "growth"], root=tmp_path) == 0
+    rows = json.loads((tmp_path / "build/bench.json").read_text())
+    assert {row["case"].partition(",")[0] for row in rows} == {"build-files", "sweep-runs", "connect"}
+    growths = [row["ours_seconds"] for row in rows]
+    assert growths == sorted(growths, reverse=True)
+
+
 def test_quick_wan_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if reason := network.prepare():
         pytest.skip(reason)
