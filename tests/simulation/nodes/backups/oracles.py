@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import dataclasses
+import math
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -14,7 +15,7 @@ from agentworld_client.bucket.owners import CLAIM, OBJECTION, OWNER, parse_owner
 from agentworld_client.bucket.restorable import check_restorable
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_node.backup.ownership import TAKEOVER_SECONDS
+from agentworld_node.backup.ownership import CANDIDATE_POLL_SECONDS, TAKEOVER_SECONDS
 from agentworld_node.ledger.blocks import result_refs
 from tests.simulation.nodes.backups.bucket import Request
 from tests.simulation.nodes.backups.library import read_prefix
@@ -58,8 +59,10 @@ class Oracles:
         self._life = life
         self._owners: dict[str, list[Site]] = {}
         """By prefix: the sites that have written a record as its owner, in order."""
-        self._refused: set[tuple[str, str]] = set()
-        """The prefix and the instance of each objection by an owner to a site that did not claim before it."""
+        self._refused: dict[tuple[str, str], float] = {}
+        """By prefix and instance: the time of an objection by an owner to a site that did not claim before it."""
+        self._listed_at: dict[Host, float] = {}
+        """The time at which each node has last listed the records."""
         self._restored: dict[str, tuple[int, dict[int, str]]] = {}
         self._uploads = 0
         self._throttled = Counter()
@@ -79,8 +82,8 @@ class Oracles:
         """Record that the objects of a prefix have been copied, possibly without the later records."""
         sites = {site.instance.id: site for site in self._owners.get(source, [])}
         records = parse_owners(self._life.bucket.under(target)).select(OWNER, "")
-        self._owners[target] = [sites[record.subject] for record in records]
-        self._refused |= {(target, instance_id) for prefix, instance_id in self._refused if prefix == source}
+        self._owners[target] = [sites[record.subject] for record in records if record.subject in sites]
+        self._refused |= {(target, key[1]): time for key, time in self._refused.items() if key[0] == source}
 
     def _note_outage(self) -> None:
         site = PROCESS.get().site
@@ -97,6 +100,8 @@ class Oracles:
                 self._life.fail("REQUESTS", f"{PROCESS.get().name} repeats a request for {path} without growing pauses")
             return
         self._throttled.pop(target, None)
+        if refusal is None and path.rstrip("/").endswith("/owners"):
+            self._listed_at[PROCESS.get()] = self._life.loop.now
         if request.is_extra:
             return
         PROCESS.get().requests += 1
@@ -123,8 +128,10 @@ class Oracles:
             claims = parse_owners(life.bucket.under(prefix)).select(CLAIM, "")
             ranks = {claim.instance_id: claim.term for claim in reversed(claims)}
             if ranks.get(site.instance.id, 0) <= ranks.get(record.subject, 0):
-                self._refused.add((prefix, record.subject))
+                self._refused.setdefault((prefix, record.subject), life.loop.now)
             life.reach("objection to a copy" if (prefix, record.subject) in self._refused else "objection to a return")
+        elif record is not None and record.kind == OWNER and self._crosses_objection(site, prefix):
+            life.reach("takeover that crosses an objection")  # the holder stays, so the copy may write nothing else
         elif record is not None and record.kind == OWNER:
             if holder not in (None, site):
                 life.reach("backup taken back" if site in owners else "backup taken over")
@@ -135,6 +142,12 @@ class Oracles:
             owners.append(site)
         elif "/owners/" not in path and holder not in (None, site):
             life.fail("LIVING", f"{site} has written {path}, which belongs to {holder}")
+
+    def _crosses_objection(self, site: Site, prefix: str) -> bool:
+        """Return whether an objection has arrived since the listing with which a node has just checked for one."""
+        listed_at = self._listed_at.get(PROCESS.get(), -math.inf)
+        objected_at = self._refused.get((prefix, site.instance.id), -math.inf)
+        return self._life.loop.now - CANDIDATE_POLL_SECONDS < listed_at < objected_at
 
     async def restore(self, prefix: str) -> dict[int, str]:
         """Return the hashes of the blocks that a restore would give. Fails the run if one would fail or lose blocks."""

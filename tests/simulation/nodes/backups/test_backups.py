@@ -59,6 +59,11 @@ def test_concurrent_reads_of_a_backfill_list_their_page_once() -> None:
     check_seed(910088, LENIENT)
 
 
+@pytest.mark.slow
+def test_an_original_keeps_its_backup_if_its_objection_crosses_a_takeover() -> None:
+    assert "takeover that crosses an objection" in check_seed(20280228)
+
+
 @pytest.mark.long
 def test_every_step_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
