@@ -61,6 +61,8 @@ class Oracles:
         """By prefix: the sites that have written a record as its owner, in order."""
         self._refused: dict[tuple[str, str], float] = {}
         """By prefix and instance: the time of an objection by an owner to a site that did not claim before it."""
+        self._taken_at: dict[str, float] = {}
+        """By prefix: the time at which its holder has taken it."""
         self._listed_at: dict[Host, float] = {}
         """The time at which each node has last listed the records."""
         self._restored: dict[str, tuple[int, dict[int, str]]] = {}
@@ -130,24 +132,35 @@ class Oracles:
             if ranks.get(site.instance.id, 0) <= ranks.get(record.subject, 0):
                 self._refused.setdefault((prefix, record.subject), life.loop.now)
             life.reach("objection to a copy" if (prefix, record.subject) in self._refused else "objection to a return")
-        elif record is not None and record.kind == OWNER and self._crosses_objection(site, prefix):
-            life.reach("takeover that crosses an objection")  # the holder stays, so the copy may write nothing else
+        elif record is not None and record.kind == OWNER and (rival := self._crossed_record(site, prefix)):
+            life.reach(f"takeover that crosses an {rival}")  # the holder stays, so this site may write nothing else
         elif record is not None and record.kind == OWNER:
             if holder not in (None, site):
                 life.reach("backup taken back" if site in owners else "backup taken over")
-                if holder.prefix == prefix and life.loop.now - holder.disturbed_at > TAKEOVER_SECONDS:
+                runs = holder.prefix == prefix and life.loop.now - holder.disturbed_at > TAKEOVER_SECONDS
+                if runs and not self._is_tied(prefix):
                     life.fail("LIVING", f"{site} has taken the backup from {holder}, which runs")
             if (prefix, site.instance.id) in self._refused and site.disturbed_at < life.loop.now - TAKEOVER_SECONDS:
                 life.fail("DRILL", f"{site} has taken over {prefix} after an objection")
+            if holder is not site:
+                self._taken_at[prefix] = life.loop.now
             owners.append(site)
         elif "/owners/" not in path and holder not in (None, site):
             life.fail("LIVING", f"{site} has written {path}, which belongs to {holder}")
 
-    def _crosses_objection(self, site: Site, prefix: str) -> bool:
-        """Return whether an objection has arrived since the listing with which a node has just checked for one."""
+    def _crossed_record(self, site: Site, prefix: str) -> str | None:
+        """Return the kind of a rival's record that has arrived since a node has just listed the records, if any."""
         listed_at = self._listed_at.get(PROCESS.get(), -math.inf)
-        objected_at = self._refused.get((prefix, site.instance.id), -math.inf)
-        return self._life.loop.now - CANDIDATE_POLL_SECONDS < listed_at < objected_at
+        if listed_at <= self._life.loop.now - CANDIDATE_POLL_SECONDS:
+            return None
+        if listed_at < self._refused.get((prefix, site.instance.id), -math.inf):
+            return OBJECTION
+        return OWNER if self.holder(prefix) is not site and listed_at < self._taken_at.get(prefix, -math.inf) else None
+
+    def _is_tied(self, prefix: str) -> bool:
+        """Return whether the last two takeovers have crossed, so that both sites have to claim again."""
+        records = parse_owners(self._life.bucket.under(prefix)).select(OWNER, "")
+        return len({record.subject for record in records if record.term == records[-1].term}) > 1
 
     async def restore(self, prefix: str) -> dict[int, str]:
         """Return the hashes of the blocks that a restore would give. Fails the run if one would fail or lose blocks."""

@@ -60,8 +60,9 @@ def test_concurrent_reads_of_a_backfill_list_their_page_once() -> None:
 
 
 @pytest.mark.slow
-def test_an_original_keeps_its_backup_if_its_objection_crosses_a_takeover() -> None:
-    assert "takeover that crosses an objection" in check_seed(20280228)
+@pytest.mark.parametrize(("seed", "rival"), [(20280228, "objection"), (20290113, "owner")])
+def test_a_takeover_that_crosses_another_record_gains_no_backup(seed: int, rival: str) -> None:
+    assert f"takeover that crosses an {rival}" in check_seed(seed)
 
 
 @pytest.mark.long
