@@ -95,9 +95,8 @@ def _shorten_answer(row: Row) -> str:
 
 def _print_part(label: str, text: str) -> None:
     """Print a text beside its label. Every line is indented, so that a model cannot forge a label or a heading."""
-    for line in text.strip().replace("\r\n", "\n").split("\n"):
-        escaped = Text(printable(line.expandtabs(4)))
+    lines = [printable(line.expandtabs(4)) for line in text.strip().replace("\r\n", "\n").split("\n")]
+    if console.is_terminal:
         width = max(console.width - _INDENT, _INDENT)
-        for piece in escaped.wrap(console, width, overflow="fold") if console.is_terminal else [escaped]:
-            console.print(Text.assemble((f"  {label}".ljust(_INDENT), "dim"), piece))
-            label = ""
+        lines = [piece.plain for line in lines for piece in Text(line).wrap(console, width, overflow="fold")]
+    console.print(Text.assemble((f"  {label}".ljust(_INDENT), "dim"), f"\n{' ' * _INDENT}".join(lines)))

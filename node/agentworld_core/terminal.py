@@ -22,6 +22,8 @@ def printable(text: str) -> str:
     Unlike ``visible``, this also escapes line breaks, tabs and zero-width characters. With these, a document could
     forge a line of a signing prompt, or make two names look the same.
     """
+    if text.isprintable():
+        return text
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 
 
