@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 from agentworld_core.errors import NotAvailable
 
+TOKEN_SERVICE_UNAVAILABLE = "the token service is currently unavailable"  # noqa: S105 - not a secret
+"""The text of a credential provider's temporary error. The library passes on only its text."""
+
 
 class BucketRefused(NotAvailable):
     """The store has answered with an error that no further attempt can change."""
@@ -63,7 +66,7 @@ _DIAGNOSES = (
     ),
     Diagnosis(
         r"<Code>[\w.]*(SlowDown|Throttl|RequestTimeout|OperationAborted|ConditionalRequestConflict|KMSInternal)"
-        r"|<Code>IncompleteBody|status code: (408|429)|the token service is currently unavailable",
+        rf"|<Code>IncompleteBody|status code: (408|429)|{TOKEN_SERVICE_UNAVAILABLE}",
         _UNAVAILABLE,
         _SEE_LOGS,
         Failure.TEMPORARY,

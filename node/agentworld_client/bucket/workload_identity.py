@@ -18,6 +18,7 @@ from pathlib import Path
 
 import aiohttp
 
+from agentworld_client.bucket.store_errors import TOKEN_SERVICE_UNAVAILABLE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import aws_domain
 from agentworld_util.ca_bundle import create_tls_context
@@ -31,7 +32,6 @@ TIMEOUT_SECONDS = 8.0
 MAX_RESPONSE_BYTES = 64 * 1024
 RENEW_BEFORE = datetime.timedelta(minutes=5)
 _ENDPOINT_REMEDY = f"check {ENDPOINT_VARIABLES[0]}, and allow connections to the token service"
-_UNAVAILABLE = "the token service is currently unavailable"  # the object store repeats its request after this text
 _TEMPORARY_CODES = re.compile(r"^(408|429|50[0234])|Throttl|RequestLimitExceeded|IDPCommunicationError")
 
 
@@ -94,7 +94,8 @@ class WorkloadIdentity:
         except aiohttp.ClientSSLError:
             raise WorkloadIdentityError(f"the TLS connection to the token service failed; {_ENDPOINT_REMEDY}") from None
         except aiohttp.ClientError, TimeoutError, ValueError:
-            cause = "the token service is unreachable" if self._key is None else f"{_UNAVAILABLE} (no answer)"
+            no_answer = f"{TOKEN_SERVICE_UNAVAILABLE} (no answer)"
+            cause = "the token service is unreachable" if self._key is None else no_answer
             raise WorkloadIdentityError(f"{cause}; {_ENDPOINT_REMEDY}") from None
 
 
@@ -103,7 +104,7 @@ def _parse_response(status: int, body: str) -> TemporaryKey:
     if status != 200:
         codes = " ".join([str(status), *re.findall(r"<Code>(\w{1,64})<", body)[:1]])
         if _TEMPORARY_CODES.search(codes):
-            raise WorkloadIdentityError(f"{_UNAVAILABLE} ({codes}); try again later")
+            raise WorkloadIdentityError(f"{TOKEN_SERVICE_UNAVAILABLE} ({codes}); try again later")
         remedy = f"check {ROLE_VARIABLE}, and that the role trusts this ServiceAccount and the token's audience"
         raise WorkloadIdentityError(f"the token service issued no credentials ({codes}); {remedy}")
     values = {name: html.unescape(value).strip() for name, value in re.findall(r"<(\w+)>([^<]+)</", body)}
