@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from typing import Any
 
 from agentworld.chain import Cause, MemoryChain, match_kinds
@@ -14,13 +14,12 @@ from agentworld_client.events import Event, EventFilter
 from agentworld_client.formats.json_format import document, event_document
 from agentworld_client.identity.player_requests import MAX_PAGE_BLOCKS
 from agentworld_client.query.ranges import RangeFinder
-from agentworld_client.query.reader import read_table
+from agentworld_client.query.reader import EventReader, Page
 from agentworld_client.query.selection import HeightOrTime, build_filter, parse_bounds
 from agentworld_client.source import Tip
 from agentworld_client.visibility import visible_events
 from agentworld_core.errors import NotFound
-from agentworld_core.messages import BlockBundle
-from agentworld_core.world.events import ACTION_REJECTED
+from agentworld_core.messages import ActionEnvelope
 from agentworld_util.fetch_ahead import run_synchronously
 
 
@@ -33,31 +32,42 @@ class _Source(MemoryGateway):
     async def _description(self) -> dict[str, Any]:
         return {"height": self._chain.state.height, **cached_description(self._chain.state.tree)}
 
-    async def block(self, block: str | int) -> BlockBundle:
-        """Return a block with only its refused actions, which a table describes."""
-        causes: list[Cause] = []
-        self._chain.select(int(block), ACTION_REJECTED.__eq__, causes)
-        return self._chain.bundle_at(int(block), [action for action, _ in causes])
 
-    async def _list_events(self, wanted: EventFilter, start: int, last: int) -> tuple[list[dict[str, Any]], int]:
-        last = min(last, start + MAX_PAGE_BLOCKS - 1)
-        blocks = self.read_documents(wanted.kinds, range(start, last + 1))
+class _TableReader(EventReader):
+    """Reads the pages of a table from a chain, and keeps their actions so that no block has to be built."""
+
+    def __init__(self, chain: MemoryChain, source: _Source):
+        super().__init__(source, tell=lambda _note: None)  # ``select`` has made its checks, as strictly as the world
+        self._chain = chain
+        self._actions: list[ActionEnvelope] = []
+
+    async def _request_page(self, wanted: EventFilter, start: int, last: int) -> Page:
+        last, self._actions = min(last, start + MAX_PAGE_BLOCKS - 1), []
+        blocks = _read_documents(self._chain, wanted.kinds, range(start, last + 1), actions=self._actions)
         return blocks if wanted.agent is None else [*filter(None, map(wanted.block, blocks))], last + 1
 
-    def read_documents(self, kinds: tuple[str, ...], heights: Iterable[int]) -> list[dict[str, Any]]:
-        """Return a short document for each block that has events of these kinds, with only those."""
-        chain, is_wanted, blocks = self._chain, match_kinds(kinds), []
-        for height in heights:
-            causes: list[Cause] = []
-            if events := [*map(event_document, chain.select(height, is_wanted, causes))]:
-                outcomes = [
-                    {"id": action.action_id, "actor": action.actor_id}
-                    | ({} if receipt.results is None else {"results": document(receipt.results)})
-                    for action, receipt in causes
-                ]
-                time_ms = chain.time_at(height)
-                blocks.append({"height": height, "timestamp_ms": time_ms, "events": events, "outcomes": outcomes})
-        return blocks
+    async def _read_actions(self, _heights: Collection[int], /) -> AsyncIterator[Sequence[ActionEnvelope]]:
+        yield self._actions
+
+
+def _read_documents(
+    chain: MemoryChain, kinds: tuple[str, ...], heights: Iterable[int], *, actions: list[ActionEnvelope]
+) -> list[dict[str, Any]]:
+    """Return a short document for each block with events of these kinds. Their causes are added to ``actions``."""
+    is_wanted, blocks = match_kinds(kinds), []
+    for height in heights:
+        causes: list[Cause] = []
+        if events := [*map(event_document, chain.select(height, is_wanted, causes))]:
+            outcomes = []
+            for action, receipt in causes:
+                outcome = {"id": action.action_id, "actor": action.actor_id}
+                if receipt.results is not None:
+                    outcome["results"] = document(receipt.results)
+                outcomes.append(outcome)
+                actions.append(action)
+            time_ms = chain.time_at(height)
+            blocks.append({"height": height, "timestamp_ms": time_ms, "events": events, "outcomes": outcomes})
+    return blocks
 
 
 class EventQueries:
@@ -98,9 +108,7 @@ class EventQueries:
 
     def read_table(self, wanted: EventFilter, heights: range) -> list[dict[str, Any]]:
         """Return a flat row for each selected event."""
-        # The reader would only repeat the checks, without the strictness of this world.
-        rows = read_table(self._source, wanted, (heights.start, heights.stop - 1), tell=lambda _note: None)
-        return run_synchronously(rows)
+        return run_synchronously(_TableReader(self._chain, self._source).read_table(wanted, heights))
 
     def read_visible_events(self, wanted: EventFilter, heights: range, *, player: str) -> list[Event]:
         """Return the selected events that a player may see."""
@@ -121,7 +129,7 @@ class EventQueries:
             selected: Iterable[int] = heights
             if is_whole and "*" not in kinds:
                 selected, kinds = [height for height in heights if self._chain.select(height, match_kinds(kinds))], ()
-            self._documents = key, self._source.read_documents(kinds, selected)
+            self._documents = key, _read_documents(self._chain, kinds, selected, actions=[])
         return self._documents[1]
 
     def _has_registered(self, agent_id: str) -> bool:

@@ -9,14 +9,13 @@ answer is shorter than the question suggests, because of its range or because th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import Any, cast
 
 from agentworld_client.events import EventFilter, records_of
 from agentworld_client.formats.event_records import Record, build_table
 from agentworld_client.formats.event_text import HIDDEN_KINDS
 from agentworld_client.formats.json_format import payload_document
-from agentworld_client.query.bounds import Bound
 from agentworld_client.query.extent import SILENCE_SECONDS, Gateway
 from agentworld_client.query.ranges import Note, RangeFinder
 from agentworld_client.query.unmatched import (
@@ -26,8 +25,9 @@ from agentworld_client.query.unmatched import (
     explain_kinds,
     explain_table,
 )
-from agentworld_client.source import WorldSource, is_missing
+from agentworld_client.source import is_missing
 from agentworld_core.errors import AgentWorldError, NotFound
+from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.events import ACTION_REJECTED
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_util.fetch_ahead import fetch_ahead
@@ -42,6 +42,12 @@ Page = tuple[list[dict[str, Any]], int]
 
 class EventReader(RangeFinder):
     """Reads the events of a gateway."""
+
+    async def read_table(self, wanted: EventFilter, heights: range) -> list[dict[str, Any]]:
+        """Implement ``GatewayClient.table`` and ``World.table``."""
+        is_raw = wanted.kinds == ("*",)
+        batches = self.read_records(EventFilter(agent=wanted.agent) if is_raw else wanted, heights, is_raw=is_raw)
+        return build_table([record async for batch in batches for record in batch])
 
     async def read_records(
         self, wanted: EventFilter, heights: range, *, is_raw: bool = False
@@ -138,28 +144,22 @@ class EventReader(RangeFinder):
         """Add the action to each record of a rejection. The event has only the actor and the reason."""
         rejections = {record.origin[0]: record.columns["height"] for record in records if _is_rejection(record)}
         details: dict[str | None, Mapping[str, Any]] = {}
-        heights: Collection[int] = dict.fromkeys(rejections.values())
-        async for bundle in fetch_ahead(self._source.block, heights, size_of=lambda _height: _ASSUMED_BLOCK_BYTES):
-            for action in bundle.batch.actions:
+        async for actions in self._read_actions(dict.fromkeys(rejections.values())):
+            for action in actions:
                 if (action_id := action.action_id) in rejections:
                     payload = payload_document(action)
                     details[action_id] = {"action_id": action_id, "action_kind": action.action_kind, "payload": payload}
         return [
-            record._replace(fields={**record.fields, **details.get(record.origin[0], {})})
+            Record(record.columns, {**record.fields, **details.get(record.origin[0], {})}, record.origin)
             if _is_rejection(record)
             else record
             for record in records
         ]
 
-
-async def read_table(
-    source: WorldSource, wanted: EventFilter, bounds: tuple[Bound | None, Bound | None], *, tell: Callable[[Note], None]
-) -> list[dict[str, Any]]:
-    """Implement ``GatewayClient.table`` and ``World.table``."""
-    reader, is_raw = EventReader(source, tell=tell), wanted.kinds == ("*",)
-    heights = await reader.find_heights(*bounds)
-    batches = reader.read_records(EventFilter(agent=wanted.agent) if is_raw else wanted, heights, is_raw=is_raw)
-    return build_table([record async for batch in batches for record in batch])
+    async def _read_actions(self, heights: Collection[int], /) -> AsyncIterator[Sequence[ActionEnvelope]]:
+        """Yield at least the refused actions of these blocks, which are in the page that was read last."""
+        async for bundle in fetch_ahead(self._source.block, heights, size_of=lambda _height: _ASSUMED_BLOCK_BYTES):
+            yield bundle.batch.actions
 
 
 def _describe_unchecked(error: AgentWorldError) -> str:
