@@ -145,7 +145,7 @@ def wait_for_current_image(town: RunningWorld) -> None:
 
 
 @pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
-def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterward(
+def test_running_town_gets_the_new_release_and_protocol_without_downtime_or_loss_and_restores_afterward(
     released_town: BackedUpTown, release: Path, tmp_path: Path
 ) -> None:
     town, namespace = released_town, released_town.namespace
@@ -159,6 +159,13 @@ def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterwar
         wait_for_current_image(town)
         wait_for_commit(town, player)
         assert town.harvest("upgraded") == 1
+
+        assert town.read("value", "rules") == {"number": 7}
+        namespace.patch("aw", town.name, {"governance": {"rules": 8}})
+        town.wait("the protocol version is 8", lambda: town.read("value", "rules") == {"number": 8})
+        town.wait_ready()
+        wait_for_commit(town, player)
+        assert town.harvest("raised") == 1
     print(f"rolled out in {seconds:.0f} s, with {len(traffic.committed + player.committed)} acknowledged actions")
     assert traffic.refused == player.refused == []
 
@@ -172,7 +179,8 @@ def test_running_town_is_upgraded_without_downtime_or_loss_and_restores_afterwar
     town.wait("all validators have the history", lambda: town.status["storage"]["holders"] >= 4)
 
     assert (town.status["genesisHash"], town.module()["version"]) == (genesis_hash, module)
-    assert town.goods("upgraded") == town.harvest("restored") == 1
+    assert town.read("value", "rules") == {"number": 8}
+    assert town.goods("upgraded") == town.goods("raised") == town.harvest("restored") == 1
     town.verify_replay()
     for sender in (traffic, player):
         assert_in_order(town.url, sender.committed, **town.credentials)
