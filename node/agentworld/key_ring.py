@@ -9,6 +9,8 @@ from agentworld_client.identity.key_rings import MemoryKeys
 from agentworld_core.errors import Unsupported
 from agentworld_core.hashing import digest
 from agentworld_core.ledger.fork_state import agent_keys_of
+from agentworld_core.ledger.genesis import inherited_state
+from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import KeyRecord, read_registration
 from agentworld_core.world.tree import Tree
@@ -54,11 +56,21 @@ def find_derived_key(tree: Tree, agent_id: str, *, first: Ed25519Signer, next_ke
     return first
 
 
-def agents_with_keys_of_seed(tree: Tree, seed: str) -> set[str]:
-    """Return the agents whose current key follows from a seed and their id."""
+def agents_with_guessable_keys(genesis: Genesis, tree: Tree) -> set[str]:
+    """Return the agents of an in-process world, except those whose current key certainly does not follow from a seed.
+
+    That is certain only if the genesis shows the seed of the keys, and inherits no agents. An inherited key may follow
+    from the seed of any earlier world, or from the key that ``from_source`` has replaced.
+    """
+    keys = agent_keys_of(tree)
+    validator_keys = {key.public_key for member in genesis.directory.members for key in member.keys}
+    seeds = (genesis.parameters.random_seed, "")
+    seed = next((seed for seed in seeds if derive_signer(seed, "validator").public_key in validator_keys), None)
+    if seed is None or agent_keys_of(inherited_state(genesis)):
+        return set(keys)
     next_key = functools.partial(derive_next_key, seed)
     agents = set()
-    for agent_id, public_key in agent_keys_of(tree).items():
+    for agent_id, public_key in keys.items():
         first = derive_signer(seed, f"agent/{agent_id}")
         if find_derived_key(tree, agent_id, first=first, next_key=next_key).public_key == public_key:
             agents.add(agent_id)

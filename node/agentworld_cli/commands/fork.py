@@ -43,7 +43,7 @@ from agentworld_core.ids import check_id, script_id
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.fork_state import export_fork_state, with_agent_keys
 from agentworld_core.ledger.solo import is_solo
-from agentworld_core.messages import genesis_module
+from agentworld_core.messages import Genesis, genesis_module
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.world.modules.capacity import DEFAULT_STATE_LIMIT, MAX_STATE_LIMIT, state_limit, state_size
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT, MAX_FUEL_LIMIT, fuel_limit_of
@@ -110,7 +110,7 @@ async def fork(
     objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
     verify`. The fork keeps the original's seed and fuel limit, unless --seed or --fuel-limit replaces them. If the
     original is an in-process world with its default limits, the fork gets the default limits of a world on nodes.
-    Agent keys that follow from the seed of an in-process world are discarded.
+    Agent keys that may follow from the seed of an in-process world are discarded.
 
     Parameters that --set does not name keep the original's values, also in a file of --module.
 
@@ -148,7 +148,7 @@ async def fork(
                 chain = await chain_at(world_source, genesis, height, progress=advance)
         modules = _change_rules(chain.tree, scripts, compiled, values) if module or values else []
         initial_state = export_fork_state(chain)
-        if exposed_agents := _agents_with_guessable_keys(chain):
+        if exposed_agents := _find_exposed_agents(genesis, chain):
             initial_state = with_agent_keys(initial_state, dict.fromkeys(exposed_agents, keys.generate().public_key))
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
         new_modules = [(manifest, code) for manifest, code in versions if manifest is not None]
@@ -183,16 +183,13 @@ def _change_rules(
     return modules
 
 
-def _agents_with_guessable_keys(chain: ChainState) -> set[str]:
-    """Return the agents of an in-process world whose keys follow from its published seed or from the default seed.
-
-    Any player of the fork could compute these keys, and then act as the agents and read their views.
-    """
+def _find_exposed_agents(genesis: Genesis, chain: ChainState) -> set[str]:
+    """Return the agents whose keys a player of the fork could compute, and so act as them and read their views."""
     if not is_solo(chain):
         return set()
-    from agentworld.key_ring import agents_with_keys_of_seed
+    from agentworld.key_ring import agents_with_guessable_keys  # slow to import
 
-    return set().union(*(agents_with_keys_of_seed(chain.tree, seed) for seed in {chain.parameters.random_seed, ""}))
+    return agents_with_guessable_keys(genesis, chain.tree)
 
 
 def _limits_for_nodes(chain: ChainState) -> dict[str, int]:
@@ -256,7 +253,7 @@ def _fork_answer(
             if old_names:
                 pairs.append(("kept rules", f"{old_names} (a file replaces only the module with the same name)"))
         if keyless:
-            text = f"{keyless} discarded, because they follow from the seed; to act as such an agent, apply an AgentKey"
+            text = f"{keyless} discarded, because a seed may reveal them; to act as such an agent, apply an AgentKey"
             pairs.append(("agent keys", text))
         pairs += _describe_limits(lowered, fuel_limit_of(chain.tree))
         pairs.append(("data", shlex.quote(str(world_dir))))

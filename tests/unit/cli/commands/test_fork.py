@@ -153,6 +153,27 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
     assert "2 discarded" in result.stdout
 
 
+@pytest.mark.parametrize(
+    "create",
+    [
+        World.from_source,
+        lambda archive: World.from_source(archive, seed=5),
+        lambda archive: World.from_source(archive, seed=5).fork("second"),
+        lambda _: World(seed=5).fork("second", seed=6),
+    ],
+    ids=["copy", "seeded copy", "fork of a copy", "fork with another seed"],
+)
+def test_a_fork_has_no_key_that_an_earlier_world_has_derived(archive: Path, tmp_path: Path, create: Any) -> None:
+    world = create(archive)
+    world.agents(["ada", "bob"])
+    world.export(tmp_path / "run.tar")
+    invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test")
+    (file,) = (tmp_path / "test" / "origin").glob("*.state")
+    after = agent_keys_of(import_fork_state(decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)))
+    assert after.keys() == {"ada", "bob"}
+    assert set(after.values()).isdisjoint(agent_keys_of(world._chain.state.tree).values())
+
+
 def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: Path) -> None:
     world = World()
 
