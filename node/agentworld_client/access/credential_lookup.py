@@ -273,9 +273,9 @@ class CredentialLookup:
         expires_at = _unverified_claim(source.content(time.monotonic()), "exp")
         return isinstance(expires_at, int | float) and expires_at <= time.time()
 
-    def withholds_token(self, url: str) -> bool:
-        """Return whether the environment has a token, which ``url`` does not get because it is another gateway's."""
-        return self._credentials is None and self._token is None and url in self._foreign_urls and has_token_variable()
+    def is_foreign(self, url: str) -> bool:
+        """Return whether ``url`` would not get a token of the environment, because that is another gateway's."""
+        return self._credentials is None and self._token is None and url in self._foreign_urls
 
     def _token_source(self, url: str) -> str | CredentialFile | None:
         """Return the token that was given for ``url``, or None if that of the user's own world may be used."""

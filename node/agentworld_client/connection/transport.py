@@ -29,7 +29,12 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.access.credential_lookup import CredentialLookup, has_password, token_of_links
+from agentworld_client.access.credential_lookup import (
+    CredentialLookup,
+    has_password,
+    has_token_variable,
+    token_of_links,
+)
 from agentworld_client.access.credentials import Credentials, PinnedCertificate
 from agentworld_client.connection.transfer import Transfer
 from agentworld_client.errors import (
@@ -538,12 +543,14 @@ def _refusal_of(
         )
     elif has_password(url):
         error.remedy = "remove USER:PASSWORD from the URL, because it takes the token's place, and set AGENTWORLD_TOKEN"
-    elif lookup.withholds_token(url):
+    elif lookup.is_foreign(url) and has_token_variable():
         error.remedy = (
             f"the token of the environment is for another gateway, so it was not sent. If it is for"
             f" {without_credentials(url)}, set AGENTWORLD_GATEWAY to that address. Otherwise append #token=TOKEN to the"
             " address"
         )
+    elif lookup.is_foreign(url) and "AGENTWORLD_TOKEN" in error.remedy:
+        error.remedy = f"append #token=TOKEN to {without_credentials(url)}"
     return error
 
 

@@ -58,7 +58,8 @@ def load_commands() -> Any:
 
 
 async def ask_for_token(_request: web.Request) -> web.Response:
-    return web.json_response({"error": Unauthenticated("no token", reason="missing_token").as_dict()}, status=401)
+    error = Unauthenticated("no token", remedy="set AGENTWORLD_TOKEN", reason="missing_token")
+    return web.json_response({"error": error.as_dict()}, status=401)
 
 
 async def invoke(*words: str) -> str:
@@ -105,6 +106,14 @@ async def test_a_second_address_gets_only_the_token_of_its_link(
         assert set(other.authorizations) == {None}, shown
         await invoke(*words, f"{other.url}#token={OTHER_TOKEN}")
         assert set(other.authorizations) == {None, f"Bearer {OTHER_TOKEN}"}
+
+
+async def test_a_second_address_is_not_said_to_need_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("AGENTWORLD_TOKEN")
+    World().export("world.tar")
+    async with scripted(ask_for_token) as other:
+        shown = await invoke("compare", other.url, "--source", "world.tar")
+    assert f"append #token=TOKEN to {other.url}" in shown
 
 
 async def test_the_token_belongs_to_the_variable_and_otherwise_to_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
