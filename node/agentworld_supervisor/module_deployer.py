@@ -16,6 +16,7 @@ import functools
 import logging
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
 from typing import cast
 
 from agentworld_control import conditions as reasons
@@ -30,6 +31,7 @@ from agentworld_control.observed import ObservedWorld
 from agentworld_control.proposals.serving import GatewayWait, wait_for_gateways
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import find_suspension
+from agentworld_core.ids import script_id
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_supervisor.desired import DesiredState
@@ -66,7 +68,8 @@ class ModuleDeployer:
             found = find_undeclared(
                 self._observed, world.topology.world, genesis=world.genesis, managed=self._module_ids()
             )
-            self._undeclared = tuple(found)
+            from_dev = {script_id(Path(path).stem) for path in self._store.read_origins().values()} if found else ()
+            self._undeclared = tuple(module_id for module_id in found if module_id not in from_dev)
 
     def start_pass(self, world: WorldState) -> None:
         """Start ``run_pass`` in the background, unless it is already running."""

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from agentworld_cli.dev.origins import Origins
 from agentworld_cli.world_view import print_world
 from agentworld_client.governance.client import manifest_for
 from agentworld_client.nodes.status import ActiveModule, FailingRule, NodeStatus
@@ -228,7 +229,9 @@ async def test_failing_and_undeclared_modules_are_shown(
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), module(), source())
     town = ActiveModule(module_id="town", version="1", failing_rules=(FailingRule(trigger="beat", code="trap"),))
-    status = NodeStatus(sync_state="in_sync", modules=(ActiveModule(module_id="looks", version="1"), town))
+    others = [ActiveModule(module_id=name, version="1") for name in ("looks", "from-dev")]
+    Origins(tmp_path, "").record("0" * 64, tmp_path / "from_dev.py")
+    status = NodeStatus(sync_state="in_sync", modules=(*others, town))
     supervisor._modules.observe(Mock(statuses={"a": status}, topology=supervisor._declared.topology(), genesis=None))
     await supervisor._modules.run_pass(supervisor.state)
     state = WorldState.from_dict(dataclasses.asdict(supervisor._modules.with_modules(supervisor.state)))
