@@ -50,8 +50,7 @@ RUN /opt/build/bin/hatchling build --target wheel --directory /wheels \
 FROM builder AS installer
 COPY hack/image-dependencies hack/pip_settings.py hack/
 
-# Besides the node, the lock file covers the MCP server and libp2p. With libp2p, a World from an earlier release keeps
-# running while its pods are replaced.
+# Besides the node, the lock file covers the MCP server and libp2p. A World can turn libp2p on without a restart.
 FROM installer AS node-dependencies
 COPY requirements/node-image.lock requirements/
 RUN sh hack/image-dependencies requirements/node-image.lock

@@ -85,7 +85,7 @@ CLUSTER_STAGES = cluster e2e
 test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
-test-all: ## Lint, types and all tests except the long ones; needs root and Go, or Docker and kind
+test-all: ## Lint, types and all tests except the long ones; needs root, Go and micromamba, or Docker and kind
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@$(RUN_STAGES) --early cluster-build $(FIRST_STAGES) \
@@ -242,7 +242,7 @@ soak: setup ## Check that gateways do not grow: 8 processes, 5 % of packets lost
 
 .PHONY: handover
 handover: COUNT = 50
-handover: setup ## Measure the gap between blocks when the sequencer is transferred, stopped (SIGTERM) and killed, COUNT=50 times each
+handover: setup ## Measure the gap between blocks when the leader is transferred, stopped (SIGTERM) and killed, COUNT=50 times each
 	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: chart

@@ -442,7 +442,7 @@ class WorldStatus:
     #: The first 16 proofs that validators signed conflicting messages, each with both messages. A node serves the
     #: proofs that it holds at /v1/evidence.
     evidence: Annotated[tuple[WorldEvidence, ...], items(section(WorldEvidence), 16, unique_by=["hash"])] = ()
-    #: Latest OOM kill, exit, eviction and disruption of each pod, newest first. At most 32 are listed.
+    #: Latest OOM kill, exit, eviction and disruption of each pod, newest first.
     terminations: Annotated[tuple[Termination, ...], items(section(Termination), MAX_TERMINATIONS)] = ()
     #: Internal record of the problems that outlast their nodes.
     known_problems: Annotated[tuple[KnownProblem, ...], items(section(KnownProblem), MAX_KNOWN_PROBLEMS)] = ()

@@ -5035,7 +5035,7 @@ spec:
                     validator:
                       type: string
               terminations:
-                description: Latest OOM kill, exit, eviction and disruption of each pod, newest first. At most 32 are listed.
+                description: Latest OOM kill, exit, eviction and disruption of each pod, newest first.
                 type: array
                 items:
                   type: object
