@@ -227,10 +227,11 @@ class MemoryChain:
                 waiter.set_result(None)
 
     def _count_fitting(self, actions: Sequence[ActionEnvelope]) -> int:
-        """Return how many of the first actions fit within a block's limits on count and size."""
-        parameters, size = self.state.parameters, 0
+        """Return how many of the first actions fit into a block, which has limits and never has an action twice."""
+        parameters, size, ids = self.state.parameters, 0, set[str]()
         for count, action in enumerate(actions):
             size += len(action.payload_cbor) + _ENVELOPE_BYTES
-            if count == parameters.max_batch_actions or size > parameters.max_batch_bytes:
+            if count == parameters.max_batch_actions or size > parameters.max_batch_bytes or action.action_id in ids:
                 return count
+            ids.add(action.action_id)
         return len(actions)
