@@ -60,7 +60,8 @@ def agents_with_guessable_keys(genesis: Genesis, tree: Tree) -> set[str]:
     """Return the agents of an in-process world, except those whose current key certainly does not follow from a seed.
 
     That is certain only if the genesis shows the seed of the keys, and inherits no agents. An inherited key may follow
-    from the seed of any earlier world, or from the key that ``from_source`` has replaced.
+    from the seed of any earlier world, or from the key that ``from_source`` has replaced. A key from ``rekey`` may
+    follow from the seed and the previous key, which the state no longer has.
     """
     keys = agent_keys_of(tree)
     validator_keys = {key.public_key for member in genesis.directory.members for key in member.keys}
@@ -68,10 +69,9 @@ def agents_with_guessable_keys(genesis: Genesis, tree: Tree) -> set[str]:
     seed = next((seed for seed in seeds if derive_signer(seed, "validator").public_key in validator_keys), None)
     if seed is None or agent_keys_of(inherited_state(genesis)):
         return set(keys)
-    next_key = functools.partial(derive_next_key, seed)
-    agents = set()
-    for agent_id, public_key in keys.items():
-        first = derive_signer(seed, f"agent/{agent_id}")
-        if find_derived_key(tree, agent_id, first=first, next_key=next_key).public_key == public_key:
-            agents.add(agent_id)
-    return agents
+    return {
+        agent_id
+        for agent_id, public_key in keys.items()
+        if public_key == derive_signer(seed, f"agent/{agent_id}").public_key
+        or ((record := KeyRecord.read(tree, agent_id)) and record.changes)
+    }

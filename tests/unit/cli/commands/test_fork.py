@@ -138,10 +138,15 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
     world = World(seed=seed)
 
     async def play() -> None:
-        async with world.connect(agents=["ada", "bob"]) as (ada, bob), world.connect(agent="cy", key=generate()) as cy:
-            for agent in (ada, bob, cy):
+        async with (
+            world.connect(agents=["ada", "bob", "di"]) as (ada, bob, di),
+            world.connect(agent="cy", key=generate()) as cy,
+        ):
+            for agent in (ada, bob, cy, di):
                 await agent.register()
             await bob.rekey()
+            await di.rekey(generate())
+            await di.rekey()
 
     asyncio.run(play())
     world.export(tmp_path / "run.tar")
@@ -149,8 +154,8 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
     (file,) = (tmp_path / "test" / "origin").glob("*.state")
     before = agent_keys_of(world._chain.state.tree)
     after = agent_keys_of(import_fork_state(decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)))
-    assert {agent: after[agent] == key for agent, key in before.items()} == {"ada": False, "bob": False, "cy": True}
-    assert "2 discarded" in result.stdout
+    assert [agent for agent, key in before.items() if after[agent] == key] == ["cy"]
+    assert "3 discarded" in result.stdout
 
 
 @pytest.mark.parametrize(
