@@ -19,7 +19,7 @@ from agentworld_client.query.selection import HeightOrTime, build_filter, parse_
 from agentworld_client.source import Tip
 from agentworld_client.visibility import visible_events
 from agentworld_core.errors import NotFound
-from agentworld_core.messages import ActionEnvelope
+from agentworld_core.messages import ActionEnvelope, BlockBundle
 from agentworld_util.fetch_ahead import run_synchronously
 
 
@@ -31,6 +31,10 @@ class _Source(MemoryGateway):
 
     async def _description(self) -> dict[str, Any]:
         return {"height": self._chain.state.height, **cached_description(self._chain.state.tree)}
+
+    async def block(self, block: str | int) -> BlockBundle:
+        """Return a block without its actions. The search for a time reads only the header."""
+        return self._chain.bundle_at(int(block), ())
 
 
 class _TableReader(EventReader):
