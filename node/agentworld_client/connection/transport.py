@@ -536,21 +536,23 @@ def _refusal_of(
     error = refusal(url, body, response.status, response.headers)
     if error.reason != "missing_token":
         return error
+    append_token = f"append #token=TOKEN to {without_credentials(url)}"
     if response.history and response.url.origin() != response.history[0].url.origin():
         error.remedy = (
             f"{without_credentials(url)} redirects to {response.url.origin()}, and a token does not follow a redirect;"
             " if you trust that address, use it as the gateway, and set AGENTWORLD_TOKEN"
         )
     elif has_password(url):
-        error.remedy = "remove USER:PASSWORD from the URL, because it takes the token's place, and set AGENTWORLD_TOKEN"
+        give_token = append_token if lookup.is_foreign(url) else "set AGENTWORLD_TOKEN"
+        error.remedy = f"remove USER:PASSWORD from the URL, because it takes the token's place, and {give_token}"
     elif lookup.is_foreign(url) and has_token_variable():
         error.remedy = (
             f"the token of the environment is for another gateway, so it was not sent. If it is for"
             f" {without_credentials(url)}, set AGENTWORLD_GATEWAY to that address. Otherwise append #token=TOKEN to the"
             " address"
         )
-    elif lookup.is_foreign(url) and "AGENTWORLD_TOKEN" in error.remedy:
-        error.remedy = f"append #token=TOKEN to {without_credentials(url)}"
+    elif lookup.is_foreign(url) and error.remedy.startswith("set AGENTWORLD_TOKEN"):  # the others name the link too
+        error.remedy = append_token
     return error
 
 

@@ -108,12 +108,14 @@ async def test_a_second_address_gets_only_the_token_of_its_link(
         assert set(other.authorizations) == {None, f"Bearer {OTHER_TOKEN}"}
 
 
-async def test_a_second_address_is_not_said_to_need_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("user", ["", "ada:secret@"])
+async def test_a_second_address_is_not_said_to_need_the_variable(user: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("AGENTWORLD_TOKEN")
     World().export("world.tar")
     async with scripted(ask_for_token) as other:
-        shown = await invoke("compare", other.url, "--source", "world.tar")
+        shown = await invoke("compare", other.url.replace("//", f"//{user}"), "--source", "world.tar")
     assert f"append #token=TOKEN to {other.url}" in shown
+    assert "AGENTWORLD_TOKEN" not in shown
 
 
 async def test_the_token_belongs_to_the_variable_and_otherwise_to_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
