@@ -16,7 +16,6 @@ import functools
 import logging
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from pathlib import Path
 from typing import cast
 
 from agentworld_control import conditions as reasons
@@ -31,7 +30,6 @@ from agentworld_control.observed import ObservedWorld
 from agentworld_control.proposals.serving import GatewayWait, wait_for_gateways
 from agentworld_control.proposals.status import Blocked
 from agentworld_control.proposals.step import find_suspension
-from agentworld_core.ids import script_id
 from agentworld_core.manifests.module_spec import MANUAL
 from agentworld_core.manifests.resources import WorldModule
 from agentworld_supervisor.desired import DesiredState
@@ -39,7 +37,7 @@ from agentworld_supervisor.ledger_step import gateway_heights, run_on_ledger
 from agentworld_supervisor.manifests import LoadedManifest
 from agentworld_supervisor.module_store import ModuleStore
 from agentworld_supervisor.status import ModuleState, WorldState, build_module_state
-from agentworld_supervisor.world_dir import WorldDir
+from agentworld_supervisor.world_dir import DEV_ORIGINS, WorldDir
 from agentworld_util.clock import unix_ms
 from agentworld_util.os_errors import as_agentworld_error
 
@@ -65,11 +63,10 @@ class ModuleDeployer:
         """Take note of the modules that the nodes report as active."""
         self._observed = observe_modules(world.statuses)
         if self._observed is not None:
-            found = find_undeclared(
-                self._observed, world.topology.world, genesis=world.genesis, managed=self._module_ids()
-            )
-            from_dev = {script_id(Path(path).stem) for path in self._store.read_origins().values()} if found else ()
-            self._undeclared = tuple(module_id for module_id in found if module_id not in from_dev)
+            managed = self._module_ids()
+            found = find_undeclared(self._observed, world.topology.world, genesis=world.genesis, managed=managed)
+            is_for_dev = not managed and (self._world_dir.folder / DEV_ORIGINS).exists()  # `dev` needs no manifests
+            self._undeclared = () if is_for_dev else tuple(found)
 
     def start_pass(self, world: WorldState) -> None:
         """Start ``run_pass`` in the background, unless it is already running."""

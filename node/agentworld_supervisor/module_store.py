@@ -39,18 +39,6 @@ class ModuleStore:
         self._world_dir = world_dir
         self._directory = world_dir.folder / DEPLOYMENTS_DIR
 
-    @property
-    def origins_file(self) -> Path:
-        """The file in which ``agentworld dev`` records the source file of each module that it deploys."""
-        return self._directory / "dev-origins.json"
-
-    def read_origins(self) -> dict[str, str]:
-        """Return the paths in ``origins_file``, by the hash of the code that was built from them."""
-        stored = self._world_dir.read(
-            self.origins_file, lambda data: {key: str(path) for key, path in json.loads(data).items()}
-        )
-        return stored or {}
-
     def module_ids(self) -> list[str]:
         """Return the IDs of the modules that have a record."""
         return [path.name for path in list_own(self._directory, ID_PATTERN) if (path / "record.json").exists()]

@@ -90,6 +90,7 @@ log = logging.getLogger(__name__)
 
 UNSIGNED_DIR = "unsigned"
 DEPLOYMENTS_DIR = "deployments"
+DEV_ORIGINS = f"{DEPLOYMENTS_DIR}/dev-origins.json"
 _GATEWAY_FILE = "gateway.json"
 ORIGINAL_BUCKET_FILE = "original-bucket.json"
 EDITABLE_MANIFESTS, ORIGIN_DIR = "world.yaml", "origin"

@@ -13,8 +13,7 @@ from pathlib import Path
 from agentworld_cli.dev.leftovers import find_other_modules
 from agentworld_cli.local_worlds import world_state_for_gateway
 from agentworld_client.gateway import GatewayClient
-from agentworld_supervisor.module_store import ModuleStore
-from agentworld_supervisor.world_dir import WorldDir
+from agentworld_supervisor.world_dir import DEV_ORIGINS, WorldDir
 from agentworld_util.file_locks import locked_directory
 
 MAX_BUILDS_PER_FILE = 32
@@ -32,14 +31,13 @@ class Origins:
         self.folder = world_dir
         self._world_dir, self._gateway = WorldDir(world_dir), gateway
         self._is_own_world, self._is_named = is_own_world, is_named
-        self._store = ModuleStore(self._world_dir)
-        self._file = self._store.origins_file
+        self._file = self._world_dir.folder / DEV_ORIGINS
 
     def record(self, wasm_hash: str, file: Path) -> None:
         """Store the file that some code was built from. Call this before the code is deployed."""
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
         with locked_directory(self._file.parent):  # several sessions can share a world
-            origins, path = self._store.read_origins(), str(file.resolve())
+            origins, path = self._read(), str(file.resolve())
             origins.pop(wasm_hash, None)
             origins[wasm_hash] = path
             for outdated in [key for key in origins if origins[key] == path][:-MAX_BUILDS_PER_FILE]:
@@ -78,5 +76,11 @@ class Origins:
 
     def _file_of(self, wasm_hash: str) -> Path | None:
         """Return the file from which ``dev`` built some code, or None if that is unknown."""
-        path = self._store.read_origins().get(wasm_hash)
+        path = self._read().get(wasm_hash)
         return None if path is None else Path(path)
+
+    def _read(self) -> dict[str, str]:
+        stored = self._world_dir.read(
+            self._file, lambda data: {key: str(path) for key, path in json.loads(data).items()}
+        )
+        return stored or {}

@@ -222,6 +222,18 @@ def test_the_id_follows_the_entry_until_the_module_is_deployed(tmp_path: Path, c
     assert [*supervisor._modules._manifests()] == [expected]
 
 
+@pytest.mark.parametrize(("has_manifest", "expected"), [(False, ()), (True, ("looks",))])
+def test_modules_of_dev_are_undeclared_only_beside_world_modules(
+    tmp_path: Path, has_manifest: bool, expected: tuple[str, ...]
+) -> None:
+    supervisor = Supervisor(tmp_path)
+    apply(supervisor, world(1), *([module(), source()] if has_manifest else []))
+    Origins(tmp_path, "").record("0" * 64, tmp_path / "target_of_a_link.py")
+    status = NodeStatus(sync_state="in_sync", modules=(ActiveModule(module_id="looks", version="1"),))
+    supervisor._modules.observe(Mock(statuses={"a": status}, topology=supervisor._declared.topology(), genesis=None))
+    assert supervisor._modules.with_modules(supervisor.state).undeclared_modules == expected
+
+
 async def test_failing_and_undeclared_modules_are_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -229,9 +241,7 @@ async def test_failing_and_undeclared_modules_are_shown(
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), module(), source())
     town = ActiveModule(module_id="town", version="1", failing_rules=(FailingRule(trigger="beat", code="trap"),))
-    others = [ActiveModule(module_id=name, version="1") for name in ("looks", "from-dev")]
-    Origins(tmp_path, "").record("0" * 64, tmp_path / "from_dev.py")
-    status = NodeStatus(sync_state="in_sync", modules=(*others, town))
+    status = NodeStatus(sync_state="in_sync", modules=(ActiveModule(module_id="looks", version="1"), town))
     supervisor._modules.observe(Mock(statuses={"a": status}, topology=supervisor._declared.topology(), genesis=None))
     await supervisor._modules.run_pass(supervisor.state)
     state = WorldState.from_dict(dataclasses.asdict(supervisor._modules.with_modules(supervisor.state)))
