@@ -231,17 +231,20 @@ async def test_an_action_that_a_validator_has_dropped_is_repeated(pair: tuple[Ru
 
 
 async def test_an_action_that_waits_in_a_pause_is_committed_when_the_world_resumes(world: MemoryWorld) -> None:
+    """The world's clock also reads the file once a second. The pauses end at different points between those reads."""
     world.material.write_settings({})
-    time_file = world.material.folder / TIME_FILE
-    time_file.write_bytes(encode_time_state(TimeState(paused=True)))
+    time_file, control = world.material.folder / TIME_FILE, "http://127.0.0.1:1"
+    time_file.write_bytes(encode_time_state(TimeState(control=control)))
     (running,) = await world.start("v0")
     async with running.client(patience=0) as client:
-        submission = asyncio.create_task(client.submit(registrations(1)[1], wait=True))
-        await asyncio.sleep(1)
-        assert not submission.done()
-        write_atomically(time_file, encode_time_state(TimeState()))
-        (receipt,) = await asyncio.wait_for(submission, 3)
-    assert receipt["status"] == "committed"
+        for action in registrations(3)[1]:
+            write_atomically(time_file, encode_time_state(TimeState(paused=True, control=control)))
+            submission = asyncio.create_task(client.submit([action], wait=True))
+            await asyncio.sleep(1.3)
+            assert not submission.done()
+            write_atomically(time_file, encode_time_state(TimeState(control=control)))
+            (receipt,) = await asyncio.wait_for(submission, 0.3)
+            assert receipt["status"] == "committed"
 
 
 # Clients
