@@ -551,7 +551,7 @@ def _refusal_of(
             f" {without_credentials(url)}, set AGENTWORLD_GATEWAY to that address. Otherwise append #token=TOKEN to the"
             " address"
         )
-    elif lookup.is_foreign(url) and error.remedy.startswith("set AGENTWORLD_TOKEN"):  # the others name the link too
+    elif lookup.is_foreign(url) and (error.remedy or "").startswith("set AGENTWORLD_TOKEN"):  # others name the link
         error.remedy = append_token
     return error
 
