@@ -119,12 +119,18 @@ def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2
     install = ("hack/uv", "pip", "install", "--no-config", "--python", tools / "python", "--only-binary", ":all:")
     run(*install, "--constraints", tmp_path / "pins", f"{next(tmp_path.glob('*.whl'))}[node]", VENV=sys.prefix)
     agentworld = functools.partial(alone, "agentworld", PYTHONPATH=str(Path(__file__).with_name("other_system")))
-    older = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "older"}}
-    (tmp_path / "older.json").write_text(json.dumps(older | {"spec": {"genesis": {"rules": 1}}}))
+    world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
+    (tmp_path / "world.json").write_text(json.dumps(world | {"spec": {"network": {"libp2p": True}}}))
+    exercise_world(agentworld, tmp_path)
 
-    (command,) = re.findall(
-        r"libp2p is not installed; install it: (.*)",
-        exercise_world(agentworld, tmp_path, "-f", tmp_path / "older.json"),
-    )
+    folder = tmp_path / "libp2p"
+    folder.mkdir()
+    with_libp2p = ("-f", tmp_path / "world.json")
+    up = [tools / "agentworld", "up", "--dry-run", "--data", folder / "world", *with_libp2p]
+    refusal = subprocess.run(up, capture_output=True, text=True, timeout=SECONDS, check=False).stderr
+    (command,) = re.findall(r"libp2p is not installed; install it: (.*)", refusal)
     alone("/bin/sh", "-c", command)
-    assert "libp2p" not in exercise_world(functools.partial(alone, "agentworld"), tmp_path)
+    exercise_world(functools.partial(alone, "agentworld"), folder, *with_libp2p)
+    logs = [log.read_text() for log in folder.glob("world/nodes/*/log")]
+    assert logs
+    assert "libp2p clients cannot reach" not in "".join(logs)
