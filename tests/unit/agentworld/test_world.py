@@ -281,4 +281,4 @@ def test_a_step_with_the_same_action_twice_can_be_exported(tmp_path: Path, fast:
     world = World(fast=fast)
     action = world.agent("ada").action("agent.move", to=[1, 2])
     assert [receipt.code for receipt in world.step([action] * 3)] == ["", "nonce_used", "nonce_used"]
-    assert world.export(tmp_path / "run.tar").height == 4
+    assert world.export(tmp_path / "run.tar").height == world.height == 4
