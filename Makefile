@@ -79,8 +79,9 @@ times: ## List the most expensive test files, from the last run of each test tar
 UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
 FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
-  "compat chart --jobs=2 --output-sync" "simulation PROCESSES=auto SEEDS=$(SEEDS)"
-PROCESS_STAGES = previous-release process-tests newest-python
+  "simulation PROCESSES=auto SEEDS=$(SEEDS)"
+# These run one after the other, beside the cluster and the browsers. Most use one core, and both sides end together.
+PROCESS_STAGES = previous-release compat chart process-tests newest-python
 CLUSTER_STAGES = cluster e2e
 test-all test-without-cluster: SEEDS = 8
 
