@@ -80,7 +80,7 @@ UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
 FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
   "simulation PROCESSES=auto SEEDS=$(SEEDS)"
-# These run one after the other, beside the cluster and the browsers. Most use one core, and both sides end together.
+# These run one after the other, beside the cluster and the browsers, because most of them use only one core.
 PROCESS_STAGES = previous-release compat chart process-tests newest-python
 CLUSTER_STAGES = cluster e2e
 test-all test-without-cluster: SEEDS = 8
