@@ -101,8 +101,13 @@ def measure_usage(world: Validators, proxy: BucketProxy, *, bucket_dir: Path, bl
     # Only the first snapshot stores the rules, so it must not be extrapolated. Actions get the town past it sooner.
     has_entries = blocks > 1 and not world.code  # the release uploads every snapshot, without an entry
     first_snapshot = min(blocks, NEW_WORLD.snapshot_interval)
-    while max(world.heights()) < first_snapshot or (has_entries and not any(bucket_dir.rglob("snapshots/*"))):
+
+    def act_and_find_snapshot() -> bool:
         world.load(1, in_flight=1)
+        read_storage("bucket_height")  # fails if the bucket is gone, as it is once the other town has failed
+        return max(world.heights()) >= first_snapshot and (not has_entries or any(bucket_dir.rglob("snapshots/*")))
+
+    wait_until(act_and_find_snapshot, "the first snapshot", seconds=900, pause=0)
     first_height, first_request, bytes_before = sample_at(max(world.heights()) + 1)
     started = time.monotonic()
     last_height, last_request, bytes_after = sample_at(first_height + blocks)
