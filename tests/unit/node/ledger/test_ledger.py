@@ -440,9 +440,10 @@ class TestRetention:
         again.close()
 
     async def test_a_snapshot_interrupted_by_shutdown_is_recorded_at_the_next_start(
-        self, tmp_path: Path, chain: Chain
+        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         ledger = Ledger.open(tmp_path, chain.genesis)
+        monkeypatch.setattr(ledger, "_record_snapshot", lambda _block: asyncio.Event().wait())
         for bundle in chain.bundles[:3]:
             await ledger.apply(bundle)
         assert ledger._world.snapshots() == []
