@@ -90,9 +90,9 @@ class TestSuccessfulImport:
     @pytest.mark.slow
     async def test_an_import_verifies_and_exports_to_the_same_archive(self, archive: Path, tmp_path: Path) -> None:
         await import_archive(archive, tmp_path / "data")
-        source = DataDirSource(tmp_path / "data")
-        assert (await Verifier(await source.genesis(), replay=True).verify(source)).height == HEIGHT
-        await export(source, tmp_path / "again.tar")
+        with closing(DataDirSource(tmp_path / "data")) as source:
+            assert (await Verifier(await source.genesis(), replay=True).verify(source)).height == HEIGHT
+            await export(source, tmp_path / "again.tar")
         assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
 
     async def test_a_world_without_blocks_is_imported(self, chain: Chain, tmp_path: Path) -> None:

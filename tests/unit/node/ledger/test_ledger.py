@@ -560,6 +560,7 @@ class TestFailingDisk:
         await ledger.wait_until_idle()
         gc.collect()
         assert riddles == []
+        ledger.close()
 
     async def test_a_commit_is_retried_until_the_disk_has_room(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
