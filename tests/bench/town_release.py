@@ -68,7 +68,7 @@ class Comparison:
         shared, sides = {"id": "town", "peer": RELEASE}, (runs[OURS], runs[RELEASE])
         tuned = f"a tuned {PEER} that runs no rules"
         return [
-            compare_rates(*sides, case=f"{case}: highest rate", goal=1.35, **shared),
+            compare_rates(*sides, case=f"{case}: highest rate", goal=2.0, **shared),
             compare_rates(runs[OURS], runs[PEER], id="town", case=f"{case}: highest rate", peer=tuned, headline=True),
             compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared),
             compare_latency(*quiet, case=f"{case}: p50 latency at {QUIET_RATE} actions/s", goal=1.0, **shared),
@@ -81,7 +81,7 @@ class Comparison:
             worlds = self._start_towns(stack, "mixed", validators=VALIDATORS, population=self._population, mixed=True)
             sides = self._alternate(worlds, lambda world: world.load(self._population))
         case = f"Town with a mixed load, {self._nodes}: highest rate"
-        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=1.1)]
+        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=2.0)]
 
     def compare_built_in(self) -> list[Result]:
         """A world without rules gets moves over 1,000 WebSockets."""
@@ -96,7 +96,7 @@ class Comparison:
             in_flight = connections // VALIDATORS
             sides = self._alternate(worlds, lambda world: world.load(count, in_flight=in_flight, socket=True))
         case = f"The built-in action, {self._nodes}: highest rate"
-        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=1.0)]
+        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=1.3)]
 
     def compare_replay(self) -> list[Result]:
         """Time the whole command for the data directory of one validator, which has had 1,000 actions a second.
@@ -113,7 +113,7 @@ class Comparison:
         for load in loads.values():
             load()  # compiles the module into the user's cache
         case = f"Town with {count:,} actions in large blocks: rate of `verify --replay`"
-        return [compare_rates(*alternate(loads, self._rounds).values(), id="town", case=case, peer=RELEASE, goal=1.0)]
+        return [compare_rates(*alternate(loads, self._rounds).values(), id="town", case=case, peer=RELEASE, goal=1.7)]
 
     def _start_towns(self, stack: ExitStack, name: str, **options: Any) -> dict[str, Validators]:
         return {
