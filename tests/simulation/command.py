@@ -44,6 +44,10 @@ class PlantedBug:
         """The name as it is spelled on the command line."""
         return self.name.replace(" ", "-")
 
+    def can_show_in(self, _seed: int, /) -> bool:
+        """Return False if the seed is known, without a run, not to reach the bug."""
+        return True
+
 
 @dataclass(frozen=True)
 class Simulator:
@@ -70,8 +74,9 @@ class Simulator:
 
     def search(self, bug: PlantedBug) -> tuple[int | None, Outcome]:
         """Run seeds until the bug is detected. Return the seed count (None if undetected) and the last outcome."""
-        outcome = self.run(0, bug)
-        for seed in range(1, self.budget):
+        first, *others = filter(bug.can_show_in, range(self.budget))
+        outcome = self.run(first, bug)
+        for seed in others:
             if outcome.invariant in bug.breaks:
                 break
             outcome = self.run(seed, bug)

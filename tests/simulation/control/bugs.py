@@ -64,6 +64,7 @@ BUGS = [
         "leaves the edits out of the key backup",
         ("KEPT",),
         lambda p: p.setattr(key_backup, "edits_to_keep", lambda *_: {}),
+        needs_restore=True,
     ),
     Bug(
         "keeps a replaced network identity",
@@ -91,6 +92,7 @@ BUGS = [
         "restores only the declared replicas",
         ("RESTORED", "KEYS"),  # if the declared replicas are no quorum, the restore is refused and no key returns
         lambda p: p.setattr(RestorePoint, "list_members", lambda *_: []),
+        needs_restore=True,
     ),
 ]
 

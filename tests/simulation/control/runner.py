@@ -50,6 +50,10 @@ class Bug(PlantedBug):
     """A fault of an earlier release, which ``patch`` brings back."""
 
     patch: Callable[[pytest.MonkeyPatch], None]
+    needs_restore: bool = False
+
+    def can_show_in(self, seed: int, /) -> bool:
+        return not self.needs_restore or any(name in ("restore", "restore-from") for name, _ in steps_of(seed))
 
 
 def plane_of(seed: int) -> str:

@@ -116,6 +116,7 @@ def test_a_refused_patch_of_a_validator_that_was_just_generated_is_reported_as_a
 
 
 @pytest.mark.long
+@pytest.mark.timeout(2400)  # up to 100 seeds, on cores that it shares with a cluster
 def test_every_edit_and_rare_state_is_reached() -> None:
     reached: Counter[str] = Counter()
     for seed in range(100):
