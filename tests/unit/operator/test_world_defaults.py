@@ -14,7 +14,7 @@ from agentworld_operator.settings import settings_from
 from tests.unit.operator import buckets
 from tests.unit.operator.fake_kube import Object
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_key_backup import decrypted_backup
+from tests.unit.operator.test_key_backup import RECIPIENT, decrypted_backup
 from tests.unit.operator.test_modules import Cluster, cluster  # noqa: F401 - a fixture
 
 METADATA = {"labels": {"team": "sim"}, "annotations": {"example.com/contact": "ada"}}
@@ -226,7 +226,7 @@ async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_c
     before.apply("Validator", "store", world="aurora", roles=["storage"])
     before.apply("Validator", "aurora-1", roles=["validator", "storage", "gateway"])
     await before.settle(limit=120)
-    backup = json.dumps(decrypted_backup(before).manifests)
+    backup = json.dumps(decrypted_backup(before).manifests).replace(RECIPIENT, "")  # its letters are random
     assert [word for word in ("former", "given", "pool", "fast", "limits", "agents") if word in backup] == []
     buckets.Buckets(monkeypatch).fill("old", before, ("", 6))
     install(harness, **METADATA)
