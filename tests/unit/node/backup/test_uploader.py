@@ -533,7 +533,9 @@ async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
         await world.commit("v1", registrations(1, prefix="later")[1])
         await world.height(13)
         for running in world.nodes.values():
-            assert [running.node.ledger.block_hash(height) for height in range(1, 13)] == known
+            ledger = running.node.ledger
+            await eventually(lambda ledger=ledger: ledger.first_height == 1, what="the blocks before the snapshot")
+            assert [ledger.block_hash(height) for height in range(1, 13)] == known
 
 
 @pytest.mark.slow
