@@ -297,7 +297,7 @@ class TestIdle:
             await eventually(lambda: world.nodes["v0"].network.counters()["published"] > published + 40)
             assert files() == before
             assert {one.height for one in world.nodes.values()} == {head}
-            assert len(asyncio.all_tasks()) <= tasks + 8
+            await eventually(lambda: len(asyncio.all_tasks()) <= tasks + 8, what="the end of the requests in flight")
             for one in world.nodes.values():
                 node = one.node
                 assert (len(node.sync._claims), len(node.gateway._own_actions), len(node.validator._timers)) == (
