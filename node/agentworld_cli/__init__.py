@@ -30,6 +30,7 @@ def kubectl_plugin() -> None:
 
 def _main(name: str) -> None:
     # The imports are inside this function, so that ``main`` also handles Ctrl-C during them without a traceback.
+    import atexit
     import gc
     import io
     import signal
@@ -38,6 +39,7 @@ def _main(name: str) -> None:
 
     # Imported objects live until exit. With the default threshold of 700, scanning them takes a tenth of the run time.
     gc.set_threshold(30_000)
+    atexit.register(gc.freeze)  # collecting them at exit would take another tenth or more
     if os.getpid() == 1:
         # The kernel ignores signals to PID 1 (as in a container) that have no handler. A node later installs its own
         # handler for a clean shutdown.

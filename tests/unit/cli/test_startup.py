@@ -166,6 +166,16 @@ main()
     assert python("-c", aborting, "node", "--config", "nowhere").returncode == 1
 
 
+def test_a_command_exits_without_collecting_its_objects() -> None:
+    program = """
+import atexit, gc
+from agentworld_cli import main
+atexit.register(lambda: print("main is collected:", any(item is main for item in gc.get_objects())))
+main()
+"""
+    assert python("-c", program, "--help").stdout.endswith("main is collected: False\n")
+
+
 @pytest.mark.slow
 def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) -> None:
     folder = tmp_path / "Grüße"
