@@ -46,6 +46,7 @@ OPTIMIZED = (
 """The prefixes of the test files whose scripts are compiled as usual."""
 UNIT = Path(__file__).parent
 CACHE = UNIT.parents[1] / "build/cache/unoptimized-modules"
+REWRITTEN_SECTIONS = (binary.TYPE, binary.EXPORT, binary.CODE)
 SINGLE_PASS = 1
 """Cranelift's fast register allocator."""
 
@@ -72,11 +73,11 @@ def rewrite_functions_once(sections, declared, first_global) -> None:
     if not sections[binary.CODE].endswith(INTERPRETER_FUNCTIONS):
         _rewrite_functions(sections, declared, first_global)
         return
-    key = first_global, *map(sections.get, (binary.TYPE, binary.IMPORT, binary.FUNCTION, binary.CODE))
+    key = first_global, *map(sections.get, (binary.IMPORT, binary.FUNCTION, *REWRITTEN_SECTIONS))
     if key not in _rewritten:
         _rewrite_functions(sections, declared, first_global)
-        _rewritten[key] = sections[binary.TYPE], sections[binary.CODE]
-    sections[binary.TYPE], sections[binary.CODE] = _rewritten[key]
+        _rewritten[key] = {section: sections[section] for section in REWRITTEN_SECTIONS}
+    sections.update(_rewritten[key])
 
 
 def read_or_compile_quickly(sandbox, key, code):
