@@ -75,27 +75,29 @@ budget: ## Warn if the last `make test` was over its budget, and list the tests 
 times: ## List the most expensive test files, from the last run of each test target
 	@$(BIN)/python -m tests.times $(wildcard $(TIMES_DIR)/*.tsv)
 
-# One process more than cores, because the slow unit tests spend a fifth of their time waiting.
-UNIT_PROCESSES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
+CORES = $(shell getconf _NPROCESSORS_ONLN)
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
-FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$(UNIT_PROCESSES)" \
-  "simulation PROCESSES=auto SEEDS=$(SEEDS)"
-# These run one after the other, beside the cluster and the browsers, because most of them use only one core.
-PROCESS_STAGES = previous-release compat chart process-tests newest-python
+# One process more than cores, because the slow unit tests spend a fifth of their time waiting.
+FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$$(($(CORES) + 1))"
 CLUSTER_STAGES = cluster e2e
+# The tests of real processes often wait. Three lanes of about the same length keep two cores busy.
+LANE_PROCESSES = PROCESSES=$$((($(CORES) + 1) / 2))
+OTHER_LANES = --lane process-tests compat \
+  --lane "previous-release $(LANE_PROCESSES)" chart other-engines newest-python \
+    "simulation $(LANE_PROCESSES) SEEDS=$(SEEDS)"
 test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
 test-all: ## Lint, types and all tests except the long ones; needs root, Go and micromamba, or Docker and kind
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) --early cluster-build $(FIRST_STAGES) \
-	  cluster-build "$(PROCESS_STAGES)" --beside $(CLUSTER_STAGES) browser-tests other-engines
+	@$(RUN_STAGES) --early "cluster-build images" $(FIRST_STAGES) "cluster-build images" \
+	  --lane $(CLUSTER_STAGES) browser-tests $(OTHER_LANES)
 
 .PHONY: test-without-cluster
 test-without-cluster: ## The stages of `make test-all` that need no cluster
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) $(FIRST_STAGES) "$(PROCESS_STAGES)" --beside browser-tests other-engines
+	@$(RUN_STAGES) $(FIRST_STAGES) --lane browser-tests $(OTHER_LANES)
 
 .PHONY: test-with-cluster
 test-with-cluster: ## The other stages of `make test-all`
@@ -115,8 +117,9 @@ long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, fault
 	@$(MAKE) setup kubernetes-tools old-sqlite minio REQUIRE=1
 	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
 	@$(MAKE) cluster-build
-	@LONG=1 hack/stages --keep-going "e2e integration --jobs=2 --output-sync" --beside \
-	  "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster
+	@LONG=1 hack/stages --keep-going \
+	  --lane "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster \
+	  --lane e2e --lane integration
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -206,8 +209,8 @@ mutations: setup ## Inject each known bug into the simulators, and report how ma
 integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
-# `make test-all` runs `make integration` in two parts, so that both cores have work until the end. The part with browsers
-# must not run beside the tests of clusters: Chromium aborts its requests whenever a network interface changes.
+# `make test-all` runs `make integration` in two parts, in different lanes. The part with browsers must not run beside
+# the tests of clusters: Chromium aborts its requests whenever a network interface changes.
 BROWSER_TESTS = $(sort $(shell grep -rl --include='test_*.py' tests.browser tests/integration))
 
 .PHONY: browser-tests

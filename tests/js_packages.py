@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import shutil
 import subprocess
@@ -30,7 +31,10 @@ def _install(locked: Path, folder: Path) -> Path:
     lock = (locked / "package-lock.json").read_bytes()
     stamp = folder / "installed-lock.json"
     folder.mkdir(parents=True, exist_ok=True)
-    if not stamp.exists() or stamp.read_bytes() != lock:
+    with (folder / "installing").open("w") as guard:
+        fcntl.flock(guard, fcntl.LOCK_EX)  # another stage may need the packages at the same time
+        if stamp.exists() and stamp.read_bytes() == lock:
+            return folder
         shutil.copy(locked / "package.json", folder)
         (folder / "package-lock.json").write_text(json.dumps(_with_addresses(json.loads(lock))))
         install = ("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")

@@ -22,6 +22,7 @@ STAGES = """
 good: ; @echo '==== 1 passed in 0.1s ===='
 bad: ; @echo 'FAILED tests/test_x.py::test_y - assert 0'; false
 last: ; @touch last-has-run
+left right: ; @touch $@-runs; timeout 60 sh -c 'until [ -e left-runs ] && [ -e right-runs ]; do sleep 0.05; done'
 """
 
 
@@ -54,7 +55,13 @@ def test_an_area_runs_only_its_tests_and_a_long_test_needs_an_area(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "stages", [["bad", "last"], ["bad last", "--beside", "good"], ["good", "--beside", "bad", "last"]]
+    "stages",
+    [
+        ["bad", "last"],
+        ["bad", "--lane", "good", "--lane", "last"],
+        ["--lane", "bad last", "--lane", "good"],
+        ["good", "--lane", "good", "--lane", "bad", "last"],
+    ],
 )
 def test_stages_go_on_after_a_failure_only_on_request(tmp_path, stages):
     (tmp_path / "hack").mkdir()
@@ -65,3 +72,13 @@ def test_stages_go_on_after_a_failure_only_on_request(tmp_path, stages):
         result = subprocess.run(command, env={"PATH": "/usr/bin:/bin"}, capture_output=True, text=True, check=False)
         assert (result.returncode, (tmp_path / "last-has-run").exists()) == (1, bool(options))
         assert "failed tests:\nFAILED tests/test_x.py::test_y" in result.stdout
+
+
+@pytest.mark.slow
+def test_lanes_run_at_the_same_time_and_report_each_stage(tmp_path):
+    (tmp_path / "hack").mkdir()
+    program = shutil.copy(ROOT / "hack/stages", tmp_path / "hack")
+    (tmp_path / "Makefile").write_text(STAGES)
+    command = [program, "--early", "last", "last", "--lane", "left", "good", "--lane", "right"]
+    result = subprocess.run(command, env={"PATH": "/usr/bin:/bin"}, capture_output=True, text=True, check=True)
+    assert sorted(re.findall(r"^(\w+) +ok ", result.stdout, re.MULTILINE)) == ["good", "last", "left", "right"]
