@@ -295,7 +295,8 @@ def build_node_settings(topology: Topology) -> NodeSettings:
 
 
 def _reloaded_sections(spec: WorldSpec) -> list[str]:
-    return [name for name in vars(spec) if name in vars(NodeSettings())]
+    settings = {field.name for field in dataclasses.fields(NodeSettings)}
+    return [name for name in vars(spec) if name in settings]
 
 
 def settings_revision(spec: WorldSpec) -> str:
