@@ -16,6 +16,7 @@ import pytest
 from agentworld.history import read_history
 from agentworld.sources import open_source
 from agentworld.world import World
+from agentworld_client.audit.history import chain_at
 from agentworld_client.events import EventFilter
 from agentworld_client.history_reader import HistoryReader
 from agentworld_client.query.bounds import Moment
@@ -60,6 +61,20 @@ def day(tmp_path_factory):
     return world, folder
 
 
+@pytest.fixture
+def states_rebuilt_once(monkeypatch):
+    """Rebuild the state of each copy only once. Each question has a new reader, which would verify the blocks again."""
+    chains = {}
+
+    async def rebuild_once(source, genesis, height):
+        if (source, height) not in chains:
+            chains[source, height] = await chain_at(source, genesis, height)
+        return chains[source, height]
+
+    monkeypatch.setattr("agentworld_client.history_reader.chain_at", rebuild_once)
+
+
+@pytest.mark.usefixtures("states_rebuilt_once")
 @pytest.mark.parametrize("seed", seeds("QUESTION_SEEDS", 2, some=2))
 async def test_random_questions_get_the_plain_answer_or_an_explanation(day, seed):
     world, folder = day
