@@ -6,6 +6,7 @@ These workers run in the test's own process, so that a seed decides which ranges
 from __future__ import annotations
 
 import dataclasses
+import functools
 import pickle
 import random
 from collections import Counter
@@ -28,6 +29,7 @@ from tests.unit.core.world.modules.governed import FakeSandbox
 HEIGHT = 23
 
 
+@functools.cache
 def build_chain(*, fork_at: int = 0, forge_at: int = 0, height: int = HEIGHT) -> Chain:
     """Return a chain with new epochs, changed keys and a ban. ``forge_at`` ends it with a block of a false state."""
     chain = Chain()
