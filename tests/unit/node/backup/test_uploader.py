@@ -363,6 +363,7 @@ async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     monkeypatch: pytest.MonkeyPatch,
     text_snapshot: SnapshotAssertion,
 ) -> None:
+    monkeypatch.setattr(node_module, "FINAL_UPLOAD_TIMEOUT_SECONDS", 0.05)  # the bucket is still silent at the teardown
     silent = asyncio.Event()
     monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
     await grow(alone, "v0", 8)
