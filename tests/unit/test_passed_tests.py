@@ -35,14 +35,16 @@ def run_pytest(directory, run, *arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("processes", ["0", "2"])
-def test_second_run_selects_only_the_tests_that_have_not_passed(tmp_path, processes):
+def test_second_run_selects_only_the_tests_that_have_not_passed(tmp_path):
     (tmp_path / "test_sample.py").write_text(SAMPLE)
-    assert run_pytest(tmp_path, "first", "-n", processes, "--record-passed=passed").returncode == 1
+    assert run_pytest(tmp_path, "first", "-n", "0", "--record-passed=passed").returncode == 1
+    assert run_pytest(tmp_path, "first", "-n", "2", "--record-passed=passed-in-workers").returncode == 1
+    assert (tmp_path / "passed-in-workers").read_text() == (tmp_path / "passed").read_text()
 
     second = run_pytest(tmp_path, "second", "--skip-passed=passed", "--record-passed=rest")
     assert re.findall(r"::(\w+) PASSED", second.stdout) == ["test_fails", "test_teardown_fails", "test_skipped"]
 
-    nothing_left = run_pytest(tmp_path, "second", "-n", processes, "--skip-passed=passed", "-k", "test_passes")
-    assert (nothing_left.returncode, "PASSED" in nothing_left.stdout) == (0, False)
+    for processes in ("0", "1"):
+        nothing_left = run_pytest(tmp_path, "second", "-n", processes, "--skip-passed=passed", "-k", "test_passes")
+        assert (nothing_left.returncode, "PASSED" in nothing_left.stdout) == (0, False)
     assert run_pytest(tmp_path, "second", "--skip-passed=missing").returncode == pytest.ExitCode.USAGE_ERROR
