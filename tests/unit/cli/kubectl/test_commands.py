@@ -45,12 +45,15 @@ from tests.unit.operator import parties
 from tests.unit.operator.harness import START_MS, Harness, running
 
 KUBECTL = f"""#!{sys.executable} -S
-import json, pathlib, sys, time
-home = pathlib.Path(__file__).parent
+import json, posix, sys, time  # os and pathlib would add a third to the time of each call
+posix.chdir(__file__.rpartition("/")[0])
+def write(name, text, mode="w"):
+    with open(name, mode) as file:
+        file.write(text)
 words = sys.argv[1:]
-with (home / "calls").open("a") as calls:
-    print(*words, file=calls)
-found = json.loads((home / "cluster.json").read_text())
+write("calls", " ".join(words) + "\\n", "a")
+with open("cluster.json") as file:
+    found = json.load(file)
 if words[0] in found["refuses"]:
     sys.exit(found["refuses"][words[0]])
 if words[:2] == ["get", "configmap"]:
@@ -63,7 +66,7 @@ elif words[0] == "get" and words[1].startswith("leases."):
     if lease := found["leases"].get(words[1].partition("/")[2]):
         print(json.dumps(lease))
 elif words[0] == "patch":
-    (home / "patched.json").write_text(sys.stdin.read())
+    write("patched.json", sys.stdin.read())
 elif words[0] == "get":
     kinds = words[1].split(",")
     if kinds[-1] in found["refuses"]:
@@ -74,15 +77,15 @@ elif words[0] == "port-forward":
     print(f"Forwarding from 127.0.0.1:{{port}} -> {{words[2][1:]}}", flush=True)
     time.sleep(found.get("forward_seconds", 60))
     if found.get("after_forward"):
-        (home / "cluster.json").write_text(json.dumps({{**found, **found["after_forward"]}}))
+        write("cluster.json", json.dumps({{**found, **found["after_forward"]}}))
     sys.exit("error: lost connection to pod")
 elif words[0] == "apply":
-    (home / "applied.json").write_text(sys.stdin.read())
+    write("applied.json", sys.stdin.read())
     print("applied")
 elif words[0] == "logs":
     print("[pod/aurora-0/node] INFO ready")
 elif words[0] == "annotate" and found["after"]:
-    (home / "cluster.json").write_text(json.dumps({{**found, "objects": found["after"]}}))
+    write("cluster.json", json.dumps({{**found, "objects": found["after"]}}))
 """
 
 
