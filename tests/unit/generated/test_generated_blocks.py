@@ -19,6 +19,7 @@ from agentworld.modules import engine
 from agentworld_client.events import index_of, keys_of
 from agentworld_client.formats.json_format import events_document
 from agentworld_core.codec import decode, encode
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import governance_of
 from agentworld_core.ledger.journal import read_events
 from agentworld_core.ledger.snapshot import build_snapshot, restore_snapshot
@@ -40,7 +41,7 @@ from agentworld_core.world.state import (
     read_rules,
 )
 from agentworld_core.world.tree import Tree
-from tests.effort import few_of, seeds
+from tests.effort import seeds
 from tests.unit.generated.inputs import APPROVER, AUTHOR, WORLD
 from tests.unit.generated.world import (
     PINNED_SEEDS,
@@ -58,6 +59,7 @@ if "BLOCK_SEED" in os.environ:
     SEEDS = [int(os.environ["BLOCK_SEED"])]
 
 RELEASED_HASHES = json.loads(Path(__file__).with_name("released_hashes.json").read_text())
+"""The hashes come from the source of a release. Never record them with the code under test: see `world.py`."""
 BLOCK_LIMITS = ("call_rate_exceeded", "step_limit_exceeded")
 # Positions, nonces and counters may get longer in a full state. This allows for eight such numbers.
 GROWTH_OF_NUMBERS = 64
@@ -96,15 +98,17 @@ def test_every_generated_block_satisfies_the_kernel_invariants(seed: int) -> Non
             reached["one by one"] += 1
         count_cases(block, reached)
     print(scenario_of(seed), dict(sorted(reached.items())))
+    if seed in PINNED_SEEDS:
+        assert block_hash_of(block.bundle.block) == RELEASED_HASHES[str(seed)]
 
     # Any one seed may miss a case by chance, so only the seeds of `make test-all` have to reach all of theirs.
     if seed < len(SCENARIOS):
         assert expected_cases(scenario_of(seed)) - set(reached) == set()
 
 
-@pytest.mark.parametrize("seed", few_of(PINNED_SEEDS))
-def test_released_protocol_versions_produce_the_same_block_hashes_as_the_release(seed: int) -> None:
-    """The hashes come from the source of a release. Never record them with the code under test: see `world.py`."""
+def test_a_released_protocol_version_produces_the_same_block_hashes_as_the_release() -> None:
+    """Check one pinned seed in `make test`. The slow test of the invariants checks all of them."""
+    seed = PINNED_SEEDS[0]
     assert block_hashes(seed)[-1] == RELEASED_HASHES[str(seed)]
 
 
