@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.archives import extract
+from tests.integration.worlds import run_cli
 
 RELEASE = Path(__file__).parent / "release-1"
 """The files of commit 3de7398, which wrote data directory format 1."""
@@ -70,13 +71,20 @@ def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[R
         yield ReleasedWorld(folder, gateway)
 
 
+def run_command(*words: object) -> str:
+    """Run ``agentworld`` in a process of its own, assert that it succeeds, and return its output."""
+    with ThreadPoolExecutor(1) as pool:  # the caller's thread may already run an event loop
+        result = pool.submit(asyncio.run, run_cli(*map(str, words))).result()
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
 @contextlib.contextmanager
 def started(folder: Path, *options: str | Path) -> Iterator[str]:
     """Run the world in a world directory until the context exits, and yield the URL of its gateway."""
-    command = [sys.executable, "-m", "agentworld_node"]
     try:
-        subprocess.run([*command, "up", "--data", folder, "--port", "0", "--detach", *options], check=True, timeout=300)
+        run_command("up", "--data", folder, "--port", "0", "--detach", *options)
         yield json.loads((folder / "supervisor.json").read_text())["gateway"]
     finally:
         # An unpacked world is a copy, and its bucket may not be served.
-        subprocess.run([*command, "down", "--data", folder, "--skip-takeover"], check=True, timeout=300)
+        run_command("down", "--data", folder, "--skip-takeover")

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,7 +17,7 @@ from agentworld_node.ledger.offline import DataDirSource
 from agentworld_node.maintenance.check import check
 from agentworld_sandbox import WasmSandbox
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_3, started
+from tests.compat.conftest import RELEASE_3, run_command, started
 
 RECORDED = json.loads((RELEASE_3 / "protected.json").read_text())
 AUDITORS_TOKEN = "token-of-the-auditors-0123456789"
@@ -58,13 +55,13 @@ async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: P
 
 
 @pytest.mark.slow
-def test_module_stays_active_without_another_deployment(unpacked: Path, gateway: str) -> None:
-    def run(*words: str) -> str:
-        environment = {**os.environ, "AGENTWORLD_DATA": str(unpacked / "world"), "AGENTWORLD_GATEWAY": gateway}
-        return subprocess.check_output([sys.executable, "-m", "agentworld_node", *words], env=environment, text=True)
-
-    run("apply", "-f", str(unpacked / "manifests/world.yaml"), "--wait")
-    status = json.loads(run("status", "-o", "json"))
+def test_module_stays_active_without_another_deployment(
+    unpacked: Path, gateway: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AGENTWORLD_DATA", str(unpacked / "world"))
+    monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)
+    run_command("apply", "-f", unpacked / "manifests/world.yaml", "--wait")
+    status = json.loads(run_command("status", "-o", "json"))
     (module,) = status["local_world"]["modules"]
     assert (module["phase"], module["version"], module["built_by"]) == ("Active", "1.0.0", "0.2.0")
 

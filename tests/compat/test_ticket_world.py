@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +20,7 @@ from agentworld_node.maintenance.check import check
 from agentworld_sandbox import WasmSandbox
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, started
+from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, run_command, started
 from tests.integration.buckets import SECRET, serving
 
 PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7}
@@ -43,10 +41,6 @@ def recorded(recording: Path) -> dict[str, Any]:
 def unpacked(recording: Path, tmp_path: Path) -> Path:
     extract(recording / "tickets.tar.xz", tmp_path)
     return tmp_path
-
-
-def run(*words: object) -> str:
-    return subprocess.check_output([sys.executable, "-m", "agentworld_node", *map(str, words)], text=True, timeout=300)
 
 
 def read_keys(world: Path) -> list[bytes]:
@@ -110,7 +104,7 @@ def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any],
     credentials = unpacked / "credentials.json"
     credentials.write_text(json.dumps(SECRET))
     with serving(unpacked, port):
-        output = run(
+        output = run_command(
             *("restore", f"http://127.0.0.1:{port}/worlds/pond", "-f", credentials, "--data", restored, "-o", "json"),
             *("--identity", manifests / "identity.txt", "--genesis-hash", recorded["genesis_hash"]),
         )
