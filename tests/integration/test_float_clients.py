@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import csv
 import json
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -16,8 +14,7 @@ from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, page
-from tests.integration.worlds import LocalWorld, world
-from tests.js_packages import run
+from tests.integration.worlds import LocalWorld, run_cli, world
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run as run_javascript
 
@@ -49,18 +46,21 @@ async def sea(folder: Path, rules: str = RULES) -> AsyncIterator[str]:
         yield str((await local.up()).gateway)
 
 
+async def command(gateway: str, *words: str) -> str:
+    """Run ``agentworld`` against a gateway, and return its output."""
+    result = await run_cli(*words, "-g", gateway)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
 @needs_nodejs
 async def test_every_client_sends_and_reads_floats(tmp_path: Path) -> None:
     async with sea(tmp_path) as gateway:
-
-        async def command(*words: str) -> str:
-            return await asyncio.to_thread(run, sys.executable, "-m", "agentworld_node", *words, "-g", gateway)
-
         async with connect(gateway, agent="ada") as ada:
             await ada.register()
             assert (await ada.act("sea.sail", speed=np.float32(0.5))).results == {"sea": 0.75}
         actions = ("sea.sail", "speed=-.25", "sea.sail", "speed=1e-1", "sea.sail", '{"speed": 1.5}')
-        assert "sea returned 2.1" in await command("submit", "--agent", "ada", *actions)
+        assert "sea returned 2.1" in await command(gateway, "submit", "--agent", "ada", *actions)
         program = f"""
 import {{ Agent, get, makeKey }} from "./agentworld.js";
 const {{ world_id: world }} = await get("{gateway}/v1/status");
@@ -69,9 +69,9 @@ await ivy.act("agent.register", {{ position: [0, 0] }});
 for (const speed of [2, 0.125]) console.log((await ivy.act("sea.sail", {{ speed }})).results.sea);
 """
         assert await run_javascript(tmp_path, program) == (0, "4.1\n4.225\n")
-        table = csv.DictReader((await command("events", "sea.sailed")).splitlines())
+        table = csv.DictReader((await command(gateway, "events", "sea.sailed")).splitlines())
         assert [row["speed"] for row in table] == ["0.5", "-0.25", "0.1", "1.5", "2.0", "0.125"]
-        assert '"speed": float' in await command("types", "python")
+        assert '"speed": float' in await command(gateway, "types", "python")
 
 
 async def test_page_submits_and_shows_floats(tmp_path: Path) -> None:

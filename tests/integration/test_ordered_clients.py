@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import sys
 from pathlib import Path
 
 from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
 from tests.browser import Chromium, page
-from tests.integration.test_float_clients import sea
+from tests.integration.test_float_clients import command, sea
 from tests.integration.test_page_agents import join
-from tests.js_packages import run
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run as run_javascript
 
@@ -41,10 +38,6 @@ RESULT, EVENT, ROW, VIEW = ["weight", "10", "2"], ["10", "seller", "2"], ["spot"
 @needs_nodejs
 async def test_every_client_reads_dicts_in_the_order_of_the_rule(tmp_path: Path) -> None:
     async with sea(tmp_path, RULES) as gateway:
-
-        async def command(*words: str) -> str:
-            return await asyncio.to_thread(run, sys.executable, "-m", "agentworld_node", *words, "-g", gateway)
-
         async with connect(gateway, agent="ada") as ada:
             await ada.register()
             for _ in range(3):  # the first action does not wait for the WebSocket
@@ -55,9 +48,9 @@ async def test_every_client_reads_dicts_in_the_order_of_the_rule(tmp_path: Path)
             assert repr(await ada.client.rows("sea", "books")) == "{'fish': {'spot': (3, 4), '10': 7, '2': 5}}"
             await ada.act("sea.turn")
         assert '(order of keys): ["spot", "10", "2"] → ["spot", "2", "10"]' in await command(
-            "diff", str(opened.height), "HEAD"
+            gateway, "diff", str(opened.height), "HEAD"
         )
-        assert ",10,seller,2," in await command("events", "sea.opened")
+        assert ",10,seller,2," in await command(gateway, "events", "sea.opened")
         program = f"""
 import {{ Agent, entries, get, makeKey, Prover }} from "./agentworld.js";
 const gateway = "{gateway}";
