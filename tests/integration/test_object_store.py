@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.bucket import object_store as store_requests
 from agentworld_client.bucket.object_store import open_store, secrets_from_directory
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.errors import NotAvailable
@@ -35,7 +36,8 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(
     storage = {"objectStore": object_store(port), "snapshotInterval": 4}
     backup = {"recipients": [RECIPIENT], "recoveryPoint": "1h"}
     manifest = world(1, gateway={"replicas": 0}, storage=storage, backup=backup)
-    environment = build_environment({reader: {"RETRY_SECONDS": 2.0}}, shorten)
+    retries = {reader: {"RETRY_SECONDS": 2.0}, store_requests: {"RETRY_SECONDS": 2.0}}
+    environment = build_environment(retries, shorten)
     async with LocalWorld(tmp_path, manifest, SECRET, environment=environment) as local:
         with serving(tmp_path, port):
             await local.up()
