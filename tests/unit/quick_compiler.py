@@ -42,7 +42,9 @@ COMPILED_AS_USUAL = (
 SHARED_WITH_SUBPROCESSES = (
     "agentworld/test_experiments.py",
     "agentworld/test_sweep_",
+    "agentworld/test_town.py",
     "agentworld/test_worker_pool.py",
+    "cli/commands/test_debug.py",
 )
 """The prefixes of the test files whose modules go into the usual cache, so that their subprocesses find them."""
 UNIT = Path(__file__).parent
