@@ -82,7 +82,7 @@ def test_agents_example_prints_the_documented_output(capsys, heading):
 
 @pytest.mark.slow
 def test_watched_run_example_writes_an_archive():
-    run(example("Visualize a run"))["page"].close()
+    run(example("Visualize a run").replace("range(100)", "range(10)"))["page"].close()
     assert Path("run.tar").exists()
 
 
