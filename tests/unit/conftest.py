@@ -15,7 +15,6 @@ from typer.core import TyperGroup
 
 from agentworld_cli.registry import MODULES
 from agentworld_node.storage.filesystem import FileSystem
-from tests.unit import quick_compiler
 from tests.unit.virtual import VirtualLoop
 
 
@@ -29,13 +28,6 @@ def no_waiting_for_the_disk(request: pytest.FixtureRequest) -> Iterator[None]:
         if request.path.parent.name != "storage":  # those tests check the settings of SQLite
             patch.setattr(FileSystem, "synchronous", "OFF")
         patch.delattr(fcntl, "F_FULLFSYNC", raising=False)
-        yield
-
-
-@pytest.fixture(scope="module", autouse=True)
-def scripts_compiled_quickly(request: pytest.FixtureRequest) -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        quick_compiler.install(patch, request.path)
         yield
 
 

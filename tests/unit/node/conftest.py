@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit import quick_compiler
 from tests.unit.node.material import PARAMETERS, Material
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 
@@ -27,9 +26,3 @@ async def alone(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 async def node(alone: MemoryWorld) -> RunningNode:
     """Start the only validator of the ``alone`` world and return it."""
     return (await alone.start("v0"))[0]
-
-
-@pytest.fixture
-def rules_compiled_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compile scripts as the tests of the commands do. Use it only if the duration of calls is irrelevant."""
-    quick_compiler.install(monkeypatch, quick_compiler.UNIT / "cli")

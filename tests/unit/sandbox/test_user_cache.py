@@ -41,13 +41,14 @@ def cache_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("cache_home")
-def test_commands_and_in_process_worlds_compile_each_binary_once(tmp_path: Path) -> None:
+def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Path) -> None:
     def count_compilations(*words: str) -> int:
         command = [sys.executable, "-c", PROGRAM, *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=300).count("COMPILED")
 
     (tmp_path / "lake.py").write_text(RULES)
     assert count_compilations("world") == 2  # the interpreter and the module
+    (tmp_path / "lake.py").write_text(RULES.replace("return fish", "return fish + 1"))
     for command in (
         "module build lake.py",
         "module check lake.wasm",

@@ -20,7 +20,6 @@ from agentworld_cli.dev.target import dev_world_dir
 from agentworld_cli.local_worlds import LocalWorld
 from tests.unit.agentworld.test_rule_guides import QUICK_START, TESTING, example
 from tests.unit.cli.test_cli import ada, background, invoke, lines, material, node
-from tests.unit.cli.test_startup import ROOT
 from tests.unit.node.storage.format_v1_dirs import unpack
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
@@ -48,20 +47,11 @@ def grow(state):
     state["stock"] += chance(6)
 """
 ESCAPES = "\x1b[2J\x9b[bold]"
-# With the compiler of the tests, the command's process finds the modules that the test's process has compiled.
-MAIN = f"""
-import runpy, sys
-import pytest
-sys.path.append({str(ROOT)!r})
-from tests.unit import quick_compiler
-quick_compiler.install(pytest.MonkeyPatch(), quick_compiler.UNIT / "cli")
-runpy.run_module("agentworld_node", run_name="__main__", alter_sys=True)
-"""
 
 
 def run_debug(*words: object, text: str = "") -> subprocess.CompletedProcess[str]:
     """Run the command in its own process, where pytest has not replaced pdb."""
-    command = [sys.executable, "-c", MAIN, "debug", *map(str, words)]
+    command = [sys.executable, "-m", "agentworld_node", "debug", *map(str, words)]
     return subprocess.run(command, input=text, capture_output=True, text=True, check=False, timeout=120)
 
 

@@ -47,7 +47,7 @@ def name(state, action):
 
 
 @pytest.fixture
-async def town(tmp_path: Path, rules_compiled_quickly: None) -> AsyncIterator[RunningNode]:
+async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
     """Run a node whose module has a table of 303 rows. Two of the keys have non-ASCII or reserved URL characters."""
     code, manifest = build_script("town.py", RULES.encode())
     modules = [genesis_module(manifest, code)]

@@ -440,7 +440,6 @@ class TestStateOfAgents:
             assert await outcomes(node, "eve", mail(eve, 3)) == ["ok"] * 2 + ["agent_quota"]
 
     @pytest.mark.slow
-    @pytest.mark.usefixtures("rules_compiled_quickly")
     async def test_with_rules_for_objects_an_agent_has_a_quota_that_deleting_frees(self, tmp_path: Path) -> None:
         (tmp_path / "boats.py").write_text(script('on("object.create")', "pass"))
         genesis = World(tmp_path / "boats.py")._chain.genesis

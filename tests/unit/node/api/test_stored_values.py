@@ -63,7 +63,6 @@ def as_javascript(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-@pytest.mark.usefixtures("rules_compiled_quickly")
 async def test_a_node_gives_the_results_of_plain_objects(tmp_path: Path) -> None:
     model = Model(7)
     code, manifest = build_script("shelf.py", model.write_rules().encode())

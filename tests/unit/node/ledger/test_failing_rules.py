@@ -88,7 +88,7 @@ class Town:
 
 
 @pytest.fixture
-async def town(tmp_path: Path, rules_compiled_quickly: None) -> AsyncIterator[Town]:
+async def town(tmp_path: Path) -> AsyncIterator[Town]:
     module = build_source({"town.py": RULES.encode()}, "town.py", {})
     parameters = dataclasses.replace(PARAMETERS, leaseless=True, beat_ms=100, snapshot_interval=2)
     genesis = [genesis_module(module.manifest, module.code)]
