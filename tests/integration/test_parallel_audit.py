@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from agentworld_cli.sources import open_source
-from agentworld_client.audit import range_workers
+from agentworld_client.audit import archive_index, parallel, range_workers
 from agentworld_node.storage.world_file import WorldFile
 from tests import readme
 from tests.integration.worlds import CLI, SECONDS
@@ -24,17 +24,24 @@ from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_genesis
 from tests.unit.core.world.agents import action, register
 from tests.waiting import wait_until
 
-HEIGHT = 1100
-PARENT_PIPE, WORKER_PIPE = (f"{height:012d}.cbor" for height in (1, 1025))
+RANGE_BLOCKS = 16
+HEIGHT = 4 * RANGE_BLOCKS + 5
+LONG_HEIGHT = 2 * parallel.MIN_RANGE_BLOCKS + 8
+PARENT_PIPE, WORKER_PIPE = (f"{height:012d}.cbor" for height in (1, 2 * parallel.MIN_RANGE_BLOCKS + 1))
+
+
+def build_chain(height: int, *, snapshot_interval: int) -> Chain:
+    sizes = {"snapshot_interval": snapshot_interval, "journal_events_per_segment": snapshot_interval // 4}
+    chain = Chain(make_genesis(parameters=replace(PARAMETERS, **sizes)))
+    chain.commit(register("ada"))
+    for nonce in range(1, height):
+        chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
+    return chain
 
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:
-    chain = Chain(make_genesis(parameters=replace(PARAMETERS, snapshot_interval=256, journal_events_per_segment=64)))
-    chain.commit(register("ada"))
-    for nonce in range(1, HEIGHT):
-        chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
-    return chain
+    return build_chain(HEIGHT, snapshot_interval=RANGE_BLOCKS)
 
 
 @pytest.fixture(scope="module")
@@ -42,9 +49,21 @@ def data(chain, tmp_path_factory):
     return write_data_dir(tmp_path_factory.mktemp("audit") / "data", chain, chain.bundles)
 
 
+@pytest.fixture(scope="module")
+def long_chain() -> Chain:
+    """A chain that has two ranges of the default length, so that a command in its own process starts a worker."""
+    return build_chain(LONG_HEIGHT, snapshot_interval=parallel.MIN_RANGE_BLOCKS)
+
+
+@pytest.fixture(scope="module")
+def long_data(long_chain, tmp_path_factory):
+    return write_data_dir(tmp_path_factory.mktemp("audit") / "data", long_chain, long_chain.bundles)
+
+
 @pytest.fixture
 def results(monkeypatch):
-    """Make the parent leave each range to the workers, and record whether they have verified it."""
+    """Make the parent leave each of its short ranges to the workers, and record whether they have verified it."""
+    monkeypatch.setattr(parallel, "MIN_RANGE_BLOCKS", RANGE_BLOCKS)
     results, take = [], range_workers.RangeWorkers.take
 
     async def take_late(workers, heights):
@@ -63,7 +82,10 @@ def compare_jobs(*words) -> int:
     return one.exit_code
 
 
-def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results, caplog) -> None:
+def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results, caplog, monkeypatch) -> None:
+    # Workers start from the snapshots in the index, which so short an archive would not have.
+    monkeypatch.setattr(archive_index, "MIN_BLOCKS", RANGE_BLOCKS)
+    monkeypatch.setattr(archive_index, "is_worth_keeping", lambda **_: True)
     assert invoke("export", tmp_path / "world.tar", "--source", data).exit_code == 0
     assert compare_jobs(data, "--replay") == 0
     assert results == [True] * 3
@@ -72,16 +94,21 @@ def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results,
     assert set(results) == {True}
 
     content = bytearray((tmp_path / "world.tar").read_bytes())
-    content[content.index(b"blocks/000000000768/receipts.cbor") + 520] ^= 1
+    content[content.index(f"blocks/{3 * RANGE_BLOCKS:012d}/receipts.cbor".encode()) + 520] ^= 1
     (tmp_path / "world.tar").write_bytes(content)
     assert compare_jobs(tmp_path / "world.tar") == 4
     assert not caplog.records, "the index is intact"
 
 
+def test_an_archive_that_is_long_enough_for_workers_gets_an_index(long_data, tmp_path) -> None:
+    assert invoke("export", tmp_path / "world.tar", "--source", long_data).exit_code == 0
+    assert archive_index.is_index(archive_index.index_path(tmp_path / "world.tar"))
+
+
 def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_path, results) -> None:
     damaged = write_data_dir(tmp_path / "data", chain, chain.bundles)
     with WorldFile(damaged / "world.sqlite") as world:
-        world.delete([chain.bundles[899].block.action_root])
+        world.delete([chain.bundles[3 * RANGE_BLOCKS + 8].block.action_root])
     assert compare_jobs(damaged, "--replay") == 1
     assert results == [True, True, False]
 
@@ -124,8 +151,8 @@ def is_gone(process: psutil.Process) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_no_worker_outlives_the_command(data, tmp_path, number) -> None:
-    with blocked_audit(data, tmp_path) as (command, workers):
+def test_no_worker_outlives_the_command(long_data, tmp_path, number) -> None:
+    with blocked_audit(long_data, tmp_path) as (command, workers):
         assert workers
         os.killpg(command.pid, number)
         if number == signal.SIGINT:
@@ -135,14 +162,14 @@ def test_no_worker_outlives_the_command(data, tmp_path, number) -> None:
         wait_until(lambda: all(map(is_gone, workers)), "the workers have ended")
 
 
-def test_the_command_does_the_work_of_a_killed_worker(data, tmp_path, chain) -> None:
-    with blocked_audit(data, tmp_path) as (command, workers):
+def test_the_command_does_the_work_of_a_killed_worker(long_data, tmp_path, long_chain) -> None:
+    with blocked_audit(long_data, tmp_path) as (command, workers):
         for worker in workers:
             worker.kill()
         (tmp_path / WORKER_PIPE).unlink()
         release(tmp_path)
         output, errors = command.communicate(timeout=SECONDS)
-    assert (command.returncode, json.loads(output)["state_root"]) == (0, chain.state.state_root)
+    assert (command.returncode, json.loads(output)["state_root"]) == (0, long_chain.state.state_root)
     assert b"--jobs" in errors
 
 
