@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import pty
+import shutil
 import socket
 import sys
 from collections.abc import AsyncIterator
@@ -21,16 +22,21 @@ from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
 from tests.effort import few_of
-from tests.integration.test_typescript_client import QUIET, project
-from tests.integration.worlds import LocalWorld, world
+from tests.integration.test_typescript_client import QUIET, SKIP_OWN_LIBRARY, project
+from tests.integration.worlds import LocalWorld, run_cli, world
 from tests.js_packages import ROOT, run
 from tests.system_packages import provide
 from tests.waiting import until
 
 __all__ = ["project"]  # a fixture
-AGENTWORLD = (sys.executable, "-m", "agentworld_node")
 MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_cli import main; main()"
 PATIENT = "from agentworld_cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
+
+
+async def output_of(*words: str) -> str:
+    result = await run_cli(*words)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 @contextlib.asynccontextmanager
@@ -94,14 +100,14 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
         await seen.run("document.querySelector('[name=name]').focus()")
         steps = (("dry-run", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
-            await asyncio.to_thread(run, *AGENTWORLD, *words, "--key", str(key), "-g", gateway)
+            await output_of(*words, "--key", str(key), "-g", gateway)
         has_it = "document.querySelector('#kind').textContent.includes('purse.pay')"
         await until(lambda: seen.run(has_it), "the form has the new action")
         being_typed = "`${kind.value} ${document.activeElement.name} ${document.activeElement.value}`"
         assert await seen.run(being_typed) == "harbour.sail name Ber", "new rules keep the fields that are unchanged"
         await sent("purse.pay", "there is nobody else of this name", to="eve", amount="1")
         assert not seen.problems
-        said = await asyncio.to_thread(run, *AGENTWORLD, "events", "action.taken", "-o", "json", "-g", gateway)
+        said = await output_of("events", "action.taken", "-o", "json", "-g", gateway)
     usual = {"to": "north", "name": "Ida", "slow": False, "crew": [], "depth": None, "load": {}, "more": "7"}
     assert [one["payload"] for one in map(json.loads, said.splitlines()) if one["kind"] == "harbour.sail"] == [
         usual,
@@ -183,12 +189,15 @@ async def main() -> None:
 asyncio.run(main())
 """
     )
-    text = await asyncio.to_thread(run, *AGENTWORLD, "types", "python", "-g", gateway)
+    text = await output_of("types", "python", "-g", gateway)
     (tmp_path / "harbour_types.py").write_text(text)
     said = await asyncio.to_thread(run, sys.executable, "ada.py", gateway, cwd=tmp_path)
     assert said == "{'harbour': ['south', 'Ida', False, ['bob'], None, {'salt': 1}, '7']}\n"
-    mypy = (sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "ada.py", "harbour_types.py")
-    run("env", f"MYPYPATH={ROOT / 'node'}", "sh", "-c", 'exec "$@" >&2', "-", *mypy, cwd=tmp_path)
+    # With the project's settings, which are strict, mypy can reuse the analysis of the client from `make types`.
+    if (ROOT / ".mypy_cache").exists():
+        shutil.copytree(ROOT / ".mypy_cache", tmp_path / ".mypy_cache")
+    options = ("--strict", "--config-file", str(ROOT / "pyproject.toml"))
+    run(sys.executable, "-m", "mypy", *options, "ada.py", "harbour_types.py", cwd=tmp_path)
 
 
 async def test_generated_typescript_types_pass_tsc_and_work_against_a_world(project: Path, tmp_path: Path) -> None:
@@ -215,9 +224,9 @@ console.log((await ivy.act("harbour.fish", { nets: 3 })).results);
 """
     )
     async with harbour(tmp_path) as gateway:
-        text = await asyncio.to_thread(run, *AGENTWORLD, "types", "typescript", "-g", gateway)
+        text = await output_of("types", "typescript", "-g", gateway)
         (project / "harbour.ts").write_text(text)
-        options = ("--strict", "--target", "es2022", "--module", "nodenext", "--types", "node")
+        options = ("--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", SKIP_OWN_LIBRARY)
         await asyncio.to_thread(run, "sh", "-c", 'npx tsc "$@" >&2', "-", *options, "ivy.ts", cwd=project)
         said = await asyncio.to_thread(run, "node", "ivy.js", gateway, cwd=project)
     assert said.splitlines() == [

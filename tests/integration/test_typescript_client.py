@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import re
 import shutil
+import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,15 +19,22 @@ from tests.js_packages import ROOT, install_build_tools, run
 
 PACKAGE = ROOT / "clients" / "typescript"
 QUIET = ("--no-audit", "--no-fund")
+SKIP_OWN_LIBRARY = "--skipDefaultLibCheck"
+"""Keeps tsc from checking its own declarations, such as those of the DOM. It still checks those of every package."""
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> Path:
+def project(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A project that has installed the packed package with lifecycle scripts disabled, as many users and tools do."""
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed; Node.js 26 or newer has it")
-    folder = tmp_path / "project"
-    folder.mkdir()
+    return shutil.copytree(install_package(tmp_path_factory.getbasetemp()), tmp_path / "project", symlinks=True)
+
+
+@functools.cache
+def install_package(parent: Path) -> Path:
+    """Pack the package, install it in a new project below ``parent``, and return that project."""
+    folder = Path(tempfile.mkdtemp(dir=parent))
     run("npm", "pack", "--ignore-scripts", "--pack-destination", str(folder), cwd=PACKAGE)
     (packed,) = folder.glob("*.tgz")
     run("npm", "install", "--offline", "--ignore-scripts", *QUIET, str(packed), cwd=folder)
@@ -81,7 +90,7 @@ def test_examples_type_check(project: Path) -> None:
     tools = install_build_tools() / "node_modules"
     shutil.copytree(PACKAGE / "examples", project / "examples")
     run("npm", "pkg", "set", "type=module", cwd=project)
-    options = ("--noEmit", "--checkJs", "--strict", "--target", "es2024", "--module", "nodenext")
+    options = ("--noEmit", "--checkJs", "--strict", "--target", "es2024", "--module", "nodenext", SKIP_OWN_LIBRARY)
     types = ("--types", "node", "--typeRoots", str(tools / "@types"))
     run(str(tools / ".bin/tsc"), *options, *types, "examples/agent.js", "examples/browser/serve.js", cwd=project)
 
