@@ -58,7 +58,7 @@ async def head(client: GatewayClient) -> dict[str, Any]:
 async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with inn(tmp_path, 4) as local:
+    async with inn(tmp_path, 2) as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
