@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
@@ -220,20 +222,29 @@ async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
         assert not seen.problems
 
 
-async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Path) -> None:
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def taxed_url(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
+    """The address of the page of a town with three agents and a tax, for tests that do not change it."""
+    async with town(tmp_path_factory.mktemp("taxed") / "town", 50) as local:
+        gateway = (await local.up()).gateway
+        await populate(gateway, 3)
+        yield f"{gateway}/#token={local.token}"
+
+
+async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Path, taxed_url: str) -> None:
     async def saved() -> Path | None:
         return await asyncio.to_thread(next, Path.glob(tmp_path, "aurora-*.json"), None)
 
-    async with page(tmp_path, Chromium) as seen, town(tmp_path / "taxed", 50) as taxed, town(tmp_path / "free") as free:
+    async with page(tmp_path, Chromium) as seen, town(tmp_path / "free") as free:
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
-        for local, count in ((taxed, 3), (free, 4)):
-            state = await local.up()
-            await populate(state.gateway, count)
-            await seen.open(f"{state.gateway}/#token={local.token}")
+        gateway = (await free.up()).gateway
+        await populate(gateway, 4)
+        for url in (taxed_url, f"{gateway}/#token={free.token}"):
+            await seen.open(url)
             await seen.shows("#agents > div", "p002")
             await seen.click("#compare")
             await seen.shows("#changes li:has(.added)", "agent p002")
-            if local is taxed:
+            if url == taxed_url:
                 await seen.click("#save")
                 file = await until(saved, "the moment is a file")
         broken = tmp_path / "broken.json"
@@ -251,11 +262,9 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
         assert not seen.problems
 
 
-async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
-        gateway = (await local.up()).gateway
-        await populate(gateway, 3)
-        await seen.open(f"{gateway}/#token={local.token}")
+async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path: Path, taxed_url: str) -> None:
+    async with page(tmp_path, Chromium) as seen:
+        await seen.open(taxed_url)
         await seen.shows("#agents > div", "p002")
         await seen.hold()
         await seen.click("#compare")

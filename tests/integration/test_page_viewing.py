@@ -153,20 +153,22 @@ def key_file(folder: Path) -> str:
     return str(folder / "bob.pem")
 
 
-@pytest.mark.parametrize("more", [[], ["--replay"]])
-async def test_observer_serves_a_read_only_page(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, more: list[str]
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    keys.save(identity := keys.generate(), tmp_path / "observer.pem")
-    manifest = world(1, network={"allowedPeers": [peer_id_of(identity.public_key)]})
+async def test_observer_serves_a_read_only_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"following": [], "replaying": ["--replay"]}
+    identities = {name: keys.generate() for name in options}
+    manifest = world(1, network={"allowedPeers": [peer_id_of(key.public_key) for key in identities.values()]})
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, manifest) as local:
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
-        async with running(*observe_command(state).split()[1:], *more) as process:
-            while b"web UI" not in (line := await process.stderr.readline()):
-                assert line
-            await seen.open(url_in(line))
-            await seen.shows("#events", "ada")
-            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
+        for name, more in options.items():
+            (tmp_path / name).mkdir()
+            monkeypatch.chdir(tmp_path / name)
+            keys.save(identities[name], tmp_path / name / "observer.pem")
+            async with running(*observe_command(state).split()[1:], *more) as process:
+                while b"web UI" not in (line := await process.stderr.readline()):
+                    assert line
+                await seen.open(url_in(line))
+                await seen.shows("#events", "ada")
+                controls = "['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())"
+                assert not await seen.run(controls), name
