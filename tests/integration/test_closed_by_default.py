@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import re
 import shutil
 import signal
@@ -22,9 +23,12 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.ids import peer_id_of
+from agentworld_node.api import refusal_pacing
+from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.ports import free_port
 from agentworld_util.extras import libp2p_notice
 from tests.integration import buckets
+from tests.integration.delays import build_environment
 from tests.integration.worlds import CLI, SECONDS, resource, run_cli
 from tests.stranger import Leak, Stranger, listening_addresses
 from tests.waiting import until
@@ -78,8 +82,16 @@ class Program:
 
     def __init__(self, *command: str):
         self._output = Path(f"output-{len(list(Path().glob('output-*')))}")
+        # The delay of repeated refusals would hold the stranger up for seconds at each port.
+        environment = os.environ | build_environment({refusal_pacing: {"REQUEST_CREDITS": 0}})
         with self._output.open("wb") as file:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=environment
+            )
+
+    def has_ended_or_waits(self) -> bool:
+        """Return whether the program has ended, or is a restored world that waits to take over its backup."""
+        return self.process.poll() is not None or TAKING_OVER in self._output.read_text()
 
     async def prints(self, pattern: str) -> str:
         def search() -> re.Match[str] | None:
@@ -97,9 +109,10 @@ async def running(*words: str, program: tuple[str, ...] = CLI) -> AsyncIterator[
         yield started
     finally:
         process.send_signal(signal.SIGINT)
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            await asyncio.to_thread(process.wait, 5)
-        process.terminate()  # a restored world would wait to take over its backup
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(5):
+                await until(started.has_ended_or_waits, "the program has stopped")
+        process.terminate()
         await asyncio.to_thread(process.wait, SECONDS)
 
 
