@@ -66,9 +66,8 @@ class FakeKube:
 
     def __deepcopy__(self, _memo: object) -> FakeKube:
         twin = copy.copy(self)
-        twin.objects, twin._applied, twin.writes, twin.forbidden = _read(
-            (self.objects, self._applied, self.writes, self.forbidden)
-        )
+        twin.objects, twin.writes, twin.forbidden = _read(self.objects), list(self.writes), list(self.forbidden)
+        twin._applied = dict(self._applied)  # its values are only ever replaced
         twin.reads, twin.fetched, twin.watches, twin._history = Counter(), {}, [], []
         twin.paths = dict(self.paths)
         return twin

@@ -1,6 +1,7 @@
 """A test harness that runs the real reconciler against a fake API server, fake nodes and a manual clock."""
 
 import copy
+import functools
 import json
 import random
 from collections.abc import Awaitable, Callable
@@ -23,6 +24,12 @@ from tests.unit.operator.fake_kube import FakeKube, Killed
 from tests.unit.operator.fake_nodes import FakeNodes
 
 START_MS = 1_767_225_600_000
+
+
+@functools.lru_cache(maxsize=256)
+def _find_status_errors(kind: str, status_json: str) -> list[str]:
+    """Validate a status once, although a test reads it for each of its assertions."""
+    return status_errors(kind, json.loads(status_json))
 
 
 class Harness:
@@ -64,17 +71,19 @@ class Harness:
         A stale list is missing the writes of the previous reconcile and their effects.
         """
         kube, step, late = self.kube, self.nodes.step, 0
-        shown = last = copy.deepcopy(kube)
+        shown = copy.deepcopy(kube)
+        upcoming = shown if rng.random() < 0.4 else kube
 
         async def find(kind: str, namespace: str | None, **only: Any) -> list[Any]:
             return await FakeKube.find(shown, kind, namespace, **only)
 
         def step_on() -> None:
-            nonlocal shown, last, late
+            nonlocal shown, upcoming, late
             step()
-            is_late = rng.random() < 0.4
-            late += is_late
-            shown, last = last if is_late else kube, copy.deepcopy(kube)
+            shown = upcoming
+            if shown is not kube:
+                late += 1
+            upcoming = copy.deepcopy(kube) if rng.random() < 0.4 else kube
 
         kube.find, self.nodes.step = find, step_on  # type: ignore[method-assign]
         return lambda: late
@@ -132,7 +141,7 @@ class Harness:
     def status(self, kind: str, name: str) -> dict[str, Any]:
         """Return the stored status of a resource, after asserting that it is valid against the CRD."""
         status: dict[str, Any] = self.kube.read(kind, name).get("status") or {}
-        assert status_errors(kind, status) == []
+        assert _find_status_errors(kind, json.dumps(status)) == []
         return status
 
     @property
@@ -170,14 +179,28 @@ class Harness:
         return [key.generation for key in member.keys]
 
 
-_RUNNING: dict[str, Harness] = {}
+def built_once[**P](build: Callable[P, Awaitable[Harness]]) -> Callable[P, Awaitable[Harness]]:
+    """Run the decorated function once for each set of arguments, and give every caller a copy of its result."""
+    built: dict[str, Harness] = {}
+
+    @functools.wraps(build)
+    async def copy_result(*arguments: P.args, **options: P.kwargs) -> Harness:
+        name = json.dumps([arguments, options], sort_keys=True)
+        if name not in built:
+            built[name] = await build(*arguments, **options)
+        return built[name].copy()
+
+    return copy_result
 
 
 async def running(replicas: int = 4, /, **spec: Any) -> Harness:
     """Return a harness with a converged World. Each distinct spec is started once, and every caller gets a copy."""
-    name = json.dumps([replicas, spec], sort_keys=True)
-    if name not in _RUNNING:
-        _RUNNING[name] = harness = Harness()
-        harness.apply("World", "aurora", validators={"replicas": replicas}, **spec)
-        await harness.settle()
-    return _RUNNING[name].copy()
+    return await _start_world(replicas, spec)
+
+
+@built_once
+async def _start_world(replicas: int, spec: dict[str, Any]) -> Harness:
+    harness = Harness()
+    harness.apply("World", "aurora", validators={"replicas": replicas}, **spec)
+    await harness.settle()
+    return harness

@@ -23,7 +23,7 @@ from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from tests.effort import few_of
-from tests.unit.operator.harness import Harness
+from tests.unit.operator.harness import Harness, built_once
 from tests.unit.operator.test_membership import revoke, rotate, states
 
 ADA, BOB, EVE, ZOE = (Ed25519Signer(bytes([number]) * 32) for number in (201, 202, 203, 204))
@@ -68,18 +68,14 @@ def sign(harness: Harness, *signers: Ed25519Signer) -> None:
         put(harness, name, functools.reduce(Draft.signed, signers, draft))
 
 
-_BEGUN: list[Harness] = []
-
-
+@built_once
 async def running() -> Harness:
-    """Return a running world whose genesis two of three keys have signed. It starts once; each test gets a copy."""
-    if not _BEGUN:
-        harness = declared()
-        await harness.settle()
-        sign(harness, ADA, BOB, ADA)
-        await harness.settle()
-        _BEGUN.append(harness)
-    return _BEGUN[0].copy()
+    """Return a running world whose genesis two of three keys have signed."""
+    harness = declared()
+    await harness.settle()
+    sign(harness, ADA, BOB, ADA)
+    await harness.settle()
+    return harness
 
 
 async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_snapshot: SnapshotAssertion) -> None:

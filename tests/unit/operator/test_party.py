@@ -18,7 +18,7 @@ from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.operator import buckets, fake_nodes
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 from tests.unit.operator.parties import (
     ADDRESS,
     FETCHER,
@@ -36,6 +36,9 @@ from tests.unit.operator.parties import (
     waiting,
     with_card,
 )
+
+running_party = built_once(founder)
+"""Like ``founder``, but with a newly started operator, which has no outcome and no memory of the World yet."""
 
 
 def world_message(harness: Harness, condition: str) -> str:
@@ -274,7 +277,7 @@ async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
 
 
 async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> None:
-    harness = await founder()
+    harness = await running_party()
     others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
     assert addresses(harness) == ["aurora-0.aurora-peers:4001", *others]
     assert config(harness, "aurora-0.json")["lease"]["kind"] == "none"
@@ -292,7 +295,7 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
 
 @pytest.mark.slow
 async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
-    harness = await founder()
+    harness = await running_party()
     assert "passes" not in config(harness, "settings.json")
     harness.apply("World", "aurora", validators={"replicas": 2}, join={"addresses": [ADDRESS, "b.example:2"]})
     await harness.settle()
@@ -318,7 +321,7 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
 
 @pytest.mark.slow
 async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
-    harness = await founder()
+    harness = await running_party()
     harness.apply("MembershipKey", "aurora-0", generation=2)
     await harness.settle()
     harness.nodes.cosign("ada", "bob")
@@ -328,7 +331,7 @@ async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
 
 
 async def test_party_is_not_done_until_the_others_have_signed_its_own_change() -> None:
-    harness = await founder()
+    harness = await running_party()
     harness.apply("Validator", "aurora-0", weight=2)
     await harness.settle()
     assert harness.condition("World", "aurora", "Reconciling") == ("True", "SignaturesMissing")
@@ -340,7 +343,7 @@ async def test_party_is_not_done_until_the_others_have_signed_its_own_change() -
 async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
     text_snapshot: SnapshotAssertion,
 ) -> None:
-    harness = await founder()
+    harness = await running_party()
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
     ((name, draft),) = waiting(harness).items()
@@ -467,7 +470,7 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
 
 @pytest.mark.slow
 async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
-    harness = await founder()
+    harness = await running_party()
     harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     await harness.settle()
     assert harness.events("TransferRefused")[0] == text_snapshot
@@ -498,7 +501,7 @@ async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party()
 async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(
     text_snapshot: SnapshotAssertion,
 ) -> None:
-    harness = await founder()
+    harness = await running_party()
     # The turn of the second of four parties.
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
     harness.nodes.away, harness.now_ms = ["eve-0"], turn_ms - 60_000
@@ -559,7 +562,7 @@ async def test_party_is_restored_with_only_its_own_keys(
 
 
 async def scale_up_and_back(replicas: int) -> Harness:
-    harness = await founder()
+    harness = await running_party()
     addresses = [f"aurora.example:{4001 + number}" for number in range(replicas)]
     harness.apply("World", "aurora", validators={"replicas": replicas}, join={"addresses": addresses})
     await harness.settle()
@@ -607,7 +610,7 @@ async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation()
 
 @pytest.mark.slow
 async def test_party_that_names_another_governance_key_is_told_to_revert() -> None:
-    harness = await founder()
+    harness = await running_party()
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
     harness.apply("World", "aurora", governance={"keys": ["ops"]})
     harness.kube.remove("MembershipKey", "aurora-governance")

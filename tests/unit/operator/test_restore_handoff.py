@@ -13,18 +13,25 @@ from agentworld_core.manifests.fields import read_spec
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
 from agentworld_operator.plan.files import read_genesis
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 
 STORE = {"objectStore": {"bucket": "worlds", "endpoint": "http://minio:9000", "secretRef": {"name": "s3"}}}
 BACKUP = {"recipients": [str(PERSON.to_public())]}
 
 
+@built_once
+async def rotated() -> Harness:
+    """Return a running World with a key backup, in which one validator has a second key."""
+    harness = await running(4, backup=BACKUP)
+    harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
+    await harness.settle()
+    return harness
+
+
 async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
     """Return an empty cluster that has the restore Secret of a lost world, and the content of that Secret."""
-    before = await running(4, backup=BACKUP)
-    before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
-    await before.settle()
+    before = await rotated()
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
     found = RestoreHandoff(
         genesis=genesis, kept=decrypted_backup(before), revocations=Revocations("aurora", ()), height=height
