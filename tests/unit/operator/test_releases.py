@@ -6,18 +6,25 @@ import pytest
 
 from agentworld_operator.reconcile.releases import is_supported
 from tests.unit.operator import test_access_upgrade
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 
 REQUIRED = "HibernationRequired"
 OLD, NEW = "node:1", "node:2"
 PODS = ["aurora-0", "aurora-1", "aurora-2", "aurora-3", "aurora-gateway-0"]
 
 
-async def upgraded(release: str, **spec: Any) -> Harness:
-    """Return a World whose nodes report a release, under a new operator that has not reconciled it yet."""
+@built_once
+async def with_blocks(**spec: Any) -> Harness:
+    """Return a running World that has committed five blocks."""
     harness = await running(4, **spec)
     harness.nodes.commit(5)
     await harness.settle()
+    return harness
+
+
+async def upgraded(release: str, **spec: Any) -> Harness:
+    """Return a World whose nodes report a release, under a new operator that has not reconciled it yet."""
+    harness = await with_blocks(**spec)
     harness.nodes.releases = {node.image: release for node in harness.nodes.nodes.values()}
     harness.image = NEW
     harness.restart()
@@ -70,8 +77,9 @@ async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version
     pods, claims, before = uids(harness), uids(harness, "PersistentVolumeClaim"), harness.world
     harness.apply("World", "aurora", logging={"level": "debug"})
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]
-    for _ in range(150):  # longer than any deadline
+    for _ in range(25):  # twice as long as any deadline
         await harness.once()
+        harness.now_ms += 45_000
 
     assert (uids(harness), images(harness)) == (pods, {OLD})
     assert harness.kube.read("ConfigMap", "aurora-config")["data"] == config
