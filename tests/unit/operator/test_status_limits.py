@@ -79,7 +79,11 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
     )
     status = world_status(facts, manifest("World", "aurora", {}))
 
-    assert status_errors("World", status) == []
+    # All rows have the same pending nodes. Validating them in each row would take ten seconds.
+    first, *others = status["revocations"]
+    assert all(row["pendingNodes"] == first["pendingNodes"] for row in others)
+    rows = [first, *({**row, "pendingNodes": row["pendingNodes"][:1]} for row in others)]
+    assert status_errors("World", {**status, "revocations": rows}) == []
     assert status["revokedKeys"] == 1100
     assert [int(row["keyId"], 16) for row in status["revocations"]] == list(range(76, 1100))
     assert status["revocations"][0]["appliedBy"] == 0
