@@ -78,7 +78,6 @@ async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last() -
 
 
 EDITS: dict[str, dict[str, Any]] = {
-    "image": {"image": {"tag": "2"}},
     "resources": {"validators": {"template": {"resources": {"requests": {"cpu": "1"}}}}},
     "scheduling": {"validators": {"template": {"nodeSelector": {"disk": "fast"}}}},
     "port": {"network": {"port": 5001}},
