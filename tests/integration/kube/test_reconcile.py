@@ -148,14 +148,17 @@ def operator(toolset: Toolset, kubernetes: Kubernetes, tmp_path_factory: pytest.
         yield Operator(process, log)
 
 
-def create_world(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+def create_world(kubernetes: Kubernetes, operator: Operator, *, validators: list[str] = VALIDATORS) -> Namespace:
     """Create the example World in a new namespace with restricted Pod Security, and wait for its pods."""
     namespace = Namespace(kubernetes.api, f"worlds-{next(_namespace_numbers)}")
     metadata = {"name": namespace.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
     answer = kubernetes.api.call("POST", "/api/v1/namespaces", {"metadata": metadata})
     assert answer.code == 201, answer.message
-    namespace.request("POST", "World", body=read(ROOT / "examples" / "kubernetes" / "world.yaml"))
-    operator.wait_until(lambda: sorted(namespace.objects("Pod")) == VALIDATORS, "the validator pods")
+    world = read(ROOT / "examples" / "kubernetes" / "world.yaml")
+    if validators != VALIDATORS:
+        world["spec"]["validators"]["replicas"] = len(validators)
+    namespace.request("POST", "World", body=world)
+    operator.wait_until(lambda: sorted(namespace.objects("Pod")) == validators, "the validator pods")
     operator.wait_until(lambda: namespace.condition("Initialized").get("status") == "True", "Initialized")
     return namespace
 
@@ -164,6 +167,12 @@ def create_world(kubernetes: Kubernetes, operator: Operator) -> Namespace:
 def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
     """A World that the test may change."""
     return create_world(kubernetes, operator)
+
+
+@pytest.fixture
+def small(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+    """A World with one validator that the test may change. It takes far fewer requests to create and to reconcile."""
+    return create_world(kubernetes, operator, validators=VALIDATORS[:1])
 
 
 @pytest.fixture(scope="module")
@@ -247,13 +256,13 @@ def test_keys_and_volumes_are_not_garbage_collected_with_a_deleted_world(aurora:
         assert "deletionTimestamp" not in item["metadata"], item["metadata"]["name"]
 
 
-def test_service_policy_and_ingress_follow_the_exposure_fields(aurora: Namespace, operator: Operator) -> None:
+def test_service_policy_and_ingress_follow_the_exposure_fields(small: Namespace, operator: Operator) -> None:
     def gateway(kind: str) -> Manifest:
-        return aurora.objects(kind).get("aurora-gateway", {}).get("spec", {})
+        return small.objects(kind).get("aurora-gateway", {}).get("spec", {})
 
     service = {"loadBalancerSourceRanges": ["203.0.113.0/24"], "externalTrafficPolicy": "Local"}
     peers = [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]
-    aurora.edit_gateway(
+    small.edit_gateway(
         service={"type": "LoadBalancer", "nodePort": 30_443, **service},
         networkPolicyPeers=peers,
         ingress={"host": "world.example.com", "className": "nginx", "tls": {"secretRef": {"name": "public"}}},
@@ -264,17 +273,17 @@ def test_service_policy_and_ingress_follow_the_exposure_fields(aurora: Namespace
     assert [port["nodePort"] for port in gateway("Service")["ports"]] == [30_443]
     assert gateway("NetworkPolicy")["ingress"][1]["from"][-2:] == peers
 
-    aurora.edit_gateway(service=None, networkPolicyPeers=None, ingress=None)
+    small.edit_gateway(service=None, networkPolicyPeers=None, ingress=None)
     operator.wait_until(lambda: not gateway("Ingress"), "the deletion of the Ingress")
     assert gateway("Service")["type"] == "ClusterIP"
     assert not service.keys() & gateway("Service").keys()
     assert gateway("NetworkPolicy")["ingress"][1]["from"][-1] == {"podSelector": {}}
 
 
-def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(aurora: Namespace, operator: Operator) -> None:
+def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small: Namespace, operator: Operator) -> None:
     def wait_for(replicas: int, *, is_owned: bool) -> None:
         def is_reached() -> bool:
-            deployment = aurora.objects("Deployment").get("aurora-gateway")
+            deployment = small.objects("Deployment").get("aurora-gateway")
             if deployment is None:
                 return False
             entries = deployment["metadata"]["managedFields"]
@@ -285,38 +294,38 @@ def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(aurora:
 
     def scale(replicas: int) -> None:
         path = "aurora-gateway/scale?fieldManager=autoscaler"
-        aurora.request("PATCH", "Deployment", path, {"spec": {"replicas": replicas}}, content=MERGE_PATCH)
+        small.request("PATCH", "Deployment", path, {"spec": {"replicas": replicas}}, content=MERGE_PATCH)
 
     def hibernate(*, hibernated: bool) -> None:
-        aurora.request("PATCH", "World", "aurora", {"spec": {"hibernated": hibernated}}, content=MERGE_PATCH)
+        small.request("PATCH", "World", "aurora", {"spec": {"hibernated": hibernated}}, content=MERGE_PATCH)
 
-    aurora.edit_gateway(replicas=None)
+    small.edit_gateway(replicas=None)
     wait_for(1, is_owned=False)
     scale(3)
-    operator.wait_until(lambda: "aurora-gateway" in aurora.objects("PodDisruptionBudget"), "the gateways' budget")
-    aurora.edit_gateway(template={"podLabels": {"team": "sim"}})
-    operator.wait_until(lambda: "'team'" in str(aurora.objects("Deployment")), "the new pod template")
+    operator.wait_until(lambda: "aurora-gateway" in small.objects("PodDisruptionBudget"), "the gateways' budget")
+    small.edit_gateway(template={"podLabels": {"team": "sim"}})
+    operator.wait_until(lambda: "'team'" in str(small.objects("Deployment")), "the new pod template")
     wait_for(3, is_owned=False)
     hibernate(hibernated=True)
     wait_for(0, is_owned=True)
     hibernate(hibernated=False)
     wait_for(1, is_owned=False)
-    aurora.edit_gateway(replicas=1)
+    small.edit_gateway(replicas=1)
     wait_for(1, is_owned=True)
     scale(3)
     wait_for(1, is_owned=True)
 
 
-def test_edits_of_other_controllers_cause_no_work(aurora: Namespace, operator: Operator) -> None:
+def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Operator) -> None:
     def gateway(kind: str) -> Manifest:
-        return aurora.objects(kind).get("aurora-gateway", {}).get("spec", {})
+        return small.objects(kind).get("aurora-gateway", {}).get("spec", {})
 
     def edit_and_wait(restarted_at: str | None) -> None:
         """Set the annotation together with a field of the spec, whose generation shows when the operator is done."""
         spec = {"gateway": {"ingress": {"host": "world.example.com"}, "page": restarted_at is None}}
         patch = {"metadata": {"annotations": {RESTARTED_AT: restarted_at}}, "spec": spec}
-        generation = aurora.request("PATCH", "World", "aurora", patch, content=MERGE_PATCH)["metadata"]["generation"]
-        operator.wait_until(lambda: aurora.world()["status"]["observedGeneration"] == generation, "the reconcile")
+        generation = small.request("PATCH", "World", "aurora", patch, content=MERGE_PATCH)["metadata"]["generation"]
+        operator.wait_until(lambda: small.world()["status"]["observedGeneration"] == generation, "the reconcile")
 
     edit_and_wait("1")
     template, rules = gateway("Deployment")["template"], gateway("Ingress")["rules"]
@@ -325,7 +334,7 @@ def test_edits_of_other_controllers_cause_no_work(aurora: Namespace, operator: O
     rules[0]["http"]["paths"].insert(
         0, {"path": "/.well-known/acme-challenge/x", "pathType": "Exact", "backend": solver}
     )
-    aurora.request("PATCH", "Ingress", "aurora-gateway", {"spec": {"rules": rules}}, content=MERGE_PATCH)
+    small.request("PATCH", "Ingress", "aurora-gateway", {"spec": {"rules": rules}}, content=MERGE_PATCH)
     edit_and_wait(None)
     assert (gateway("Deployment")["template"], gateway("Ingress")["rules"]) == (template, rules)
 
@@ -360,25 +369,25 @@ def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(aurora: Namespace, o
         assert answer.code == 200, answer.message
 
 
-def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(aurora: Namespace, operator: Operator) -> None:
+def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(small: Namespace, operator: Operator) -> None:
     def status() -> Manifest:
-        return aurora.objects("MembershipKey")["aurora-0"]["status"]
+        return small.objects("MembershipKey")["aurora-0"]["status"]
 
     operator.wait_until(lambda: status()["observedGeneration"] == 1, "the first status")
-    quotas, full = f"/api/v1/namespaces/{aurora.name}/resourcequotas", {"secrets": "1"}
-    assert aurora.api.call("POST", quotas, {"metadata": {"name": "full"}, "spec": {"hard": full}}).code == 201
+    quotas, full = f"/api/v1/namespaces/{small.name}/resourcequotas", {"secrets": "1"}
+    assert small.api.call("POST", quotas, {"metadata": {"name": "full"}, "spec": {"hard": full}}).code == 201
     usage = {"status": {"hard": full, "used": full}}  # no controller counts the objects
-    assert aurora.api.call("PATCH", f"{quotas}/full/status", usage, content=MERGE_PATCH).code == 200
-    probe = KINDS["Secret"].path(aurora.name) + "?dryRun=All"
-    wait_until(lambda: aurora.api.call("POST", probe, {"metadata": {"name": "probe"}}).code == 403, "the quota")
+    assert small.api.call("PATCH", f"{quotas}/full/status", usage, content=MERGE_PATCH).code == 200
+    probe = KINDS["Secret"].path(small.name) + "?dryRun=All"
+    wait_until(lambda: small.api.call("POST", probe, {"metadata": {"name": "probe"}}).code == 403, "the quota")
 
-    aurora.patch("MembershipKey", "aurora-0", {"rotation": {"interval": "48h"}})
+    small.patch("MembershipKey", "aurora-0", {"rotation": {"interval": "48h"}})
     operator.wait_until(lambda: "exceeded quota" in str(status()), "the report of the quota")
     assert status()["observedGeneration"] == 1
 
-    assert aurora.api.call("DELETE", f"{quotas}/full").code == 200
+    assert small.api.call("DELETE", f"{quotas}/full").code == 200
     operator.wait_until(lambda: status()["observedGeneration"] == 2, "the acknowledgement")
-    assert "aurora.membershipkey.aurora-0" in aurora.objects("Secret")
+    assert "aurora.membershipkey.aurora-0" in small.objects("Secret")
 
 
 def test_the_fake_api_server_tracks_field_managers_like_the_real_one(shared: Namespace) -> None:
@@ -424,11 +433,11 @@ def test_helper_pods_are_admitted_like_the_nodes(shared: Namespace) -> None:
         assert answer.code == 201, answer.message
 
 
-def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespace, operator: Operator) -> None:
+def test_http_route_is_created_once_the_gateway_api_is_installed(small: Namespace, operator: Operator) -> None:
     def problems() -> str:
-        return str(aurora.condition("Degraded").get("message"))
+        return str(small.condition("Degraded").get("message"))
 
-    aurora.edit_gateway(httpRoute={"parentRefs": [{"name": "edge"}], "hostnames": ["world.example.com"]})
+    small.edit_gateway(httpRoute={"parentRefs": [{"name": "edge"}], "hostnames": ["world.example.com"]})
     operator.wait_until(lambda: "Install the Gateway API's CRDs" in problems(), "the report of the missing CRD")
 
     name, schema = "httproutes.gateway.networking.k8s.io", {"x-kubernetes-preserve-unknown-fields": True}
@@ -443,30 +452,30 @@ def test_http_route_is_created_once_the_gateway_api_is_installed(aurora: Namespa
             "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}],
         },
     }
-    answer = aurora.api.apply(f"{DEFINITIONS}/{name}", definition)
+    answer = small.api.apply(f"{DEFINITIONS}/{name}", definition)
     assert answer.code == 201, answer.message
     operator.wait_until(lambda: "HTTPRoute" not in problems(), "the end of the problem")
-    assert aurora.objects("HTTPRoute")["aurora-gateway"]["spec"]["hostnames"] == ["world.example.com"]
+    assert small.objects("HTTPRoute")["aurora-gateway"]["spec"]["hostnames"] == ["world.example.com"]
 
-    aurora.edit_gateway(httpRoute=None)
-    operator.wait_until(lambda: not aurora.objects("HTTPRoute"), "the deletion of the HTTPRoute")
+    small.edit_gateway(httpRoute=None)
+    operator.wait_until(lambda: not small.objects("HTTPRoute"), "the deletion of the HTTPRoute")
 
 
-async def test_a_service_account_token_names_one_agent(aurora: Namespace, operator: Operator, tmp_path: Path) -> None:
+async def test_a_service_account_token_names_one_agent(small: Namespace, operator: Operator, tmp_path: Path) -> None:
     def create_token(account: str, *audiences: str) -> str:
-        if account not in aurora.objects("ServiceAccount"):
-            aurora.request("POST", "ServiceAccount", body={"metadata": {"name": account}})
+        if account not in small.objects("ServiceAccount"):
+            small.request("POST", "ServiceAccount", body={"metadata": {"name": account}})
         body = {"spec": {"audiences": list(audiences)}}
-        return str(aurora.request("POST", "ServiceAccount", f"{account}/token", body)["status"]["token"])
+        return str(small.request("POST", "ServiceAccount", f"{account}/token", body)["status"]["token"])
 
-    issuer, accounts = "https://tests", f"system:serviceaccount:{aurora.name}"
+    issuer, accounts = "https://tests", f"system:serviceaccount:{small.name}"
     players = {"issuer": issuer, "audience": "aurora", "claims": {"sub": f"{accounts}:player-*"}}
     spec = {"gateway": {"access": {"players": players}}}
-    aurora.request("PATCH", "World", "aurora", {"spec": spec}, content=MERGE_PATCH)
+    small.request("PATCH", "World", "aurora", {"spec": spec}, content=MERGE_PATCH)
     operator.wait_until(
-        lambda: bool(getattr(read_policy("aurora", aurora.objects("Secret")), "players", None)), "the players' policy"
+        lambda: bool(getattr(read_policy("aurora", small.objects("Secret")), "players", None)), "the players' policy"
     )
-    policy = read_policy("aurora", aurora.objects("Secret"))
+    policy = read_policy("aurora", small.objects("Secret"))
     assert policy is not None
     assert policy.players is not None
     assert policy.players.issuer_keys, "the node could not fetch them, and must not try"
