@@ -267,7 +267,7 @@ class ObservedWorld(Observation):
 
     def unconfirmed(self, key_id: str) -> list[str]:
         """Return the names of the nodes that should be running and have not confirmed the revocation of a key."""
-        listeners = self.listeners
+        listeners = set(self.listeners)
         return [name for name in self.lacking(key_id) if name in listeners]
 
     def behind_directory(self) -> list[str]:

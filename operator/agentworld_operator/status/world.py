@@ -299,7 +299,7 @@ def _revocation_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> 
     listeners, applied_before = facts.listeners, {row["keyId"]: row.get("appliedBy") or 0 for row in before}
     newest_first = sorted(facts.membership.statements.items(), key=lambda item: (-item[1].revoked_at_ms, item[0]))
     for key_id, statement in newest_first:
-        pending = facts.unconfirmed(key_id)
+        pending = dict.fromkeys(facts.unconfirmed(key_id))
         # A node that was added later is not pending, but it counts only once it has answered.
         others = [name for name in listeners if name not in pending]
         answering = [name for name in others if name in facts.statuses]
@@ -312,7 +312,7 @@ def _revocation_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> 
                     "revokedAt": timestamp(statement.revoked_at_ms),
                     "statement": unsigned_id(statement),
                     "appliedBy": applied,
-                    "pendingNodes": pending,
+                    "pendingNodes": list(pending),
                     "stoppedNodes": [name for name in facts.lacking(key_id) if name not in pending],
                 }
             )
