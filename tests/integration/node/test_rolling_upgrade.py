@@ -76,8 +76,12 @@ class Load:
 
 
 def find_code(node: NodeProcess) -> Path:
-    """Return the file from which a node's process imports the package of the node."""
-    command = [sys.executable, "-c", "import agentworld_node; print(agentworld_node.__file__)"]
+    """Return the file from which a node's process imports the node.
+
+    This also leaves the bytecode of a release behind, which all nodes would otherwise compile at the same time.
+    """
+    program = "import agentworld_cli.foreground, agentworld_node.node; print(agentworld_node.node.__file__)"
+    command = [sys.executable, "-c", program]
     return Path(subprocess.run(command, env=node.environment(), capture_output=True, text=True, check=True).stdout)
 
 
