@@ -14,6 +14,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli
+from tests.integration.test_genesis_modules import run_json
 from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_epoch, registrations, revocation, signer
 from tests.waiting import until
 
@@ -240,18 +241,14 @@ async def test_single_validator_commits_and_recovers_from_a_kill(tmp_path: Path)
 
 
 async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path, others=("g0",))) as world:
-        names = [name for name in world.nodes if name != "g0"]
-        await world.start(*names)
+    async with cluster(Material(tmp_path, validators=("v0",), others=("g0",))) as world:
+        await world.start("v0")
         agents, actions = registrations(8)
         await world.commit("v0", actions)
         for number in range(6):
             await world.commit("v0", [agents[0].act("agent.move", {"to": [number, 1]})])
-        await world.same_head(*names)
         archive, data = tmp_path / "world.tar", Path(world.material.config("g0").data_folder)
-        code, out, err = await run_cli("export", str(archive), "--gateway", world["v1"].url, "--output", "json")
-        assert code == 0, err
-        exported = as_json(out)
+        exported = await run_json("export", str(archive), "--gateway", world["v0"].url)
         await world.commit("v0", [agents[1].act("agent.move", {"to": [9, 9]})])
 
         trust = ("--genesis-hash", exported["genesis_hash"])
@@ -259,18 +256,13 @@ async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Pat
             ("verify", str(archive), "--replay", *trust),
             ("import", str(archive), "--node-data", str(data), *trust),
         ):
-            code, out, err = await run_cli(*words, "--output", "json")
-            assert code == 0, err
-            assert as_json(out)["state_root"] == exported["state_root"]
-        code, out, err = await run_cli("verify", str(data), "--output", "json")
-        assert (code, as_json(out)["height"]) == (0, exported["height"]), err
+            assert (await run_json(*words))["state_root"] == exported["state_root"]
+        assert (await run_json("verify", str(data)))["height"] == exported["height"]
         await world.start("g0")
         head = await world.same_head()
         assert head["height"] > exported["height"]
-        code, out, err = await run_cli(
-            "diff", str(exported["height"]), str(head["height"]), "--gateway", world["g0"].url, "--output", "json"
-        )
-        changed = {item["key"]: item["after"] for item in as_json(out)["keys"] if item["group"] == "agent"}
+        diff = await run_json("diff", str(exported["height"]), str(head["height"]), "--gateway", world["g0"].url)
+        changed = {item["key"]: item["after"] for item in diff["keys"] if item["group"] == "agent"}
         moved = f"agent/{agents[1].actor_id}"
-        assert (list(changed), changed[moved]["position"]) == ([moved], [9, 9]), err
+        assert (list(changed), changed[moved]["position"]) == ([moved], [9, 9])
         await check_history(world, *world.nodes)
