@@ -4,6 +4,8 @@ A cache entry is machine code, so we must load only files that the current user 
 file must belong to the user, be writable by no other user, and start with a checksum of its key and content. Any other
 file is deleted, and the module is compiled again.
 
+The hash that names an entry leaves out the module's initial memory where ``Engine.split`` does.
+
 The directory may be deleted at any time. A cache failure costs time, but never changes a result.
 """
 

@@ -15,6 +15,7 @@ from agentworld_sandbox.images import split_memory, with_memory
 from agentworld_sandbox.scripts import build_script
 from tests.unit.sandbox.test_validation import mutant
 from tests.unit.sandbox.wat import module, run
+from tests.work import count_lines
 
 SHOW = "(call $pack (i32.const 0) (i32.const 64))"
 OVERWRITE = "(i64.store (i32.const 0) (i64.const -1)) (i64.store (i32.const 56) (i64.const -1))"
@@ -122,3 +123,10 @@ def test_a_damaged_module_has_the_same_outcome_as_without_sharing(monkeypatch):
         assert outcome == find_outcome(whole, code), code.hex()
         split_count += not isinstance(outcome, tuple) and split_memory(code)[0] != code
     assert split_count > 20
+
+
+@pytest.mark.parametrize("item", [b"\0\0", b"\0\x41\0\x0b\0"], ids=["sections", "segments"])
+def test_a_malformed_module_is_not_read_to_its_end_for_a_split(item):
+    program, items = split_memory(starting_with(b"a"))[0], item * 100_000
+    code = program + (items if len(item) == 2 else binary.encode_section(binary.DATA, b"\1" + items))
+    assert count_lines(lambda: split_memory(code)) < 100_000
