@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -85,8 +86,9 @@ def test_the_package_in_the_guide_runs(project: Path) -> None:
 def test_typed_rules_and_agents_pass_mypy(project: Path) -> None:
     (project / "tables.py").write_text(TABLES)
     (project / "agents.py").write_text(AGENTS)
-    mypy = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "--explicit-package-bases", "."]
-    result = subprocess.run(
-        mypy, cwd=project, env={"MYPYPATH": str(ROOT / "node")}, capture_output=True, text=True, check=False
-    )
+    # With the project's settings, mypy can reuse the analysis of the imported packages from `make types`.
+    if (ROOT / ".mypy_cache").exists():
+        shutil.copytree(ROOT / ".mypy_cache", project / ".mypy_cache")
+    mypy = [sys.executable, "-m", "mypy", "--strict", "--config-file", ROOT / "pyproject.toml", "."]
+    result = subprocess.run(mypy, cwd=project, env={}, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
