@@ -127,6 +127,6 @@ def test_a_damaged_module_has_the_same_outcome_as_without_sharing(monkeypatch):
 
 @pytest.mark.parametrize("item", [b"\0\0", b"\0\x41\0\x0b\0"], ids=["sections", "segments"])
 def test_a_malformed_module_is_not_read_to_its_end_for_a_split(item):
-    program, items = split_memory(starting_with(b"a"))[0], item * 100_000
+    program, items = split_memory(starting_with(b"a"))[0], item * 200_000
     code = program + (items if len(item) == 2 else binary.encode_section(binary.DATA, b"\1" + items))
-    assert count_lines(lambda: split_memory(code)) < 100_000
+    assert count_lines(lambda: split_memory(code)) < 200_000
