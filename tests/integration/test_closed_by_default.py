@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import re
 import shutil
 import signal
@@ -23,12 +22,10 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.ids import peer_id_of
-from agentworld_node.api import refusal_pacing
 from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.ports import free_port
 from agentworld_util.extras import libp2p_notice
 from tests.integration import buckets
-from tests.integration.delays import build_environment
 from tests.integration.worlds import CLI, SECONDS, resource, run_cli
 from tests.stranger import Leak, Stranger, listening_addresses
 from tests.waiting import until
@@ -82,12 +79,8 @@ class Program:
 
     def __init__(self, *command: str):
         self._output = Path(f"output-{len(list(Path().glob('output-*')))}")
-        # The delay of repeated refusals would hold the stranger up for seconds at each port.
-        environment = os.environ | build_environment({refusal_pacing: {"REQUEST_CREDITS": 0}})
         with self._output.open("wb") as file:
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=environment
-            )
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
 
     def has_ended_or_waits(self) -> bool:
         """Return whether the program has ended, or is a restored world that waits to take over its backup."""
