@@ -109,7 +109,7 @@ def _list_native_packages(module_count: int) -> set[str]:
 
 
 def _is_called_by_model(frame: FrameType | None) -> bool:
-    """Return whether a call serves the model, as opposed to agent-world, an import or a thread of a library."""
+    """Return whether a call serves the model, and not agent-world, an import, or a library's thread or finalizer."""
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         if module == "agentworld.sweeps.runs":
@@ -117,6 +117,8 @@ def _is_called_by_model(frame: FrameType | None) -> bool:
         if not is_installed(module, frame.f_globals.get("__file__")):
             return True
         if module.partition(".")[0] in OUR_PACKAGES or module.startswith("importlib."):
+            return False
+        if frame.f_code.co_name == "__del__" or module == "weakref":  # a collection can interrupt any code
             return False
         frame = frame.f_back
     return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import multiprocessing
 import os
@@ -239,6 +240,29 @@ def test_a_run_whose_native_code_may_read_files_is_reused_only_on_request(expres
     assert sweep(check=False) == first
     assert values(sweep()) == [2, 2]
     assert f"repeating 2, because the files that the native code of {package} may read" in capsys.readouterr().err
+
+
+LITTER = """
+import ctypes, gc, wasmtime, weakref
+def collect_litter():
+    gc.collect()
+    return 1
+def leave_litter():
+    cycle = [wasmtime.Engine()]
+    cycle.append(cycle)
+    %s
+"""
+
+
+@pytest.mark.parametrize("more", ["", "weakref.finalize(cycle[0], ctypes.CDLL(None).getpid)"], ids=["del", "weakref"])
+def test_native_objects_that_are_collected_during_a_run_do_not_count(more):
+    define("collect_litter()", LITTER % more)
+    gc.disable()
+    try:
+        importlib.import_module("trial").leave_litter()
+        assert sweep() == sweep()
+    finally:
+        gc.enable()
 
 
 def test_an_unknown_extension_counts_only_if_the_model_calls_it(monkeypatch):

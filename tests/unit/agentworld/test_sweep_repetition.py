@@ -219,5 +219,5 @@ def test_the_jobs_of_the_guide_share_their_results(monkeypatch, capsys):
         monkeypatch.setattr(sys, "argv", ["sweep.py", *arguments.split()])
         runpy.run_path("sweep.py", run_name="__main__")
     report = capsys.readouterr().err
-    assert "reused 20 of 20 runs" in report
+    assert "reused 20 of 20 runs" in report, report
     assert "because the value of args.steps has changed" in report
