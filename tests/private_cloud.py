@@ -94,4 +94,10 @@ async def private_cloud(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Asy
             monkeypatch.setenv(name, f"{cloud.url}/sts")
         monkeypatch.setenv("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/worlds")
         monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", str(directory / "token"))
-        yield cloud
+        try:
+            yield cloud
+        finally:
+            # An orderly TLS shutdown waits for the client's threads, which can outlast this event loop.
+            for connection in server.runner.server.connections:
+                if connection.transport is not None:
+                    connection.transport.abort()
