@@ -114,8 +114,6 @@ async def test_client_never_fails_in_twenty_years(is_killed: bool) -> None:
         for _ in range(5 if is_killed else 0):
             harness.kube.kill_at, harness.kube.kill_before = len(harness.kube.writes) + 1, False
             await client.step()
-            if harness.kube.kill_at is not None:
-                break  # the operator had nothing left to write
         harness.kube.kill_at = None
         await client.step()
         assert verifies(year_old, served(harness), now_ms=harness.now_ms)

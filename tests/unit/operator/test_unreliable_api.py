@@ -45,13 +45,8 @@ BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
 async def test_restore_completes_despite_stale_lists(seed: int) -> None:
     harness = await pending_restore()
     epochs, late = len(harness.nodes.chain), harness.make_lists_stale(random.Random(seed))
-    quiet = 0
     for _ in range(60):
-        version = harness.kube.version
         await harness.once()
-        quiet = quiet + 1 if harness.kube.version == version else 0
-        if quiet > 15 and late() > 10:
-            break  # a stale list has long been the same as a fresh one
     assert late() > 10
     assert is_done(harness)
     assert len(harness.nodes.chain) == epochs, "its keys are still those of its members"
