@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.archives import extract
-from tests.integration.worlds import run_cli
+from tests.integration.worlds import output_of
 
 RELEASE = Path(__file__).parent / "release-1"
 """The files of commit 3de7398, which wrote data directory format 1."""
@@ -74,9 +74,7 @@ def relic(stopped: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[R
 def run_command(*words: object) -> str:
     """Run ``agentworld`` in a process of its own, assert that it succeeds, and return its output."""
     with ThreadPoolExecutor(1) as pool:  # the caller's thread may already run an event loop
-        result = pool.submit(asyncio.run, run_cli(*map(str, words))).result()
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
+        return pool.submit(asyncio.run, output_of(*map(str, words))).result()
 
 
 @contextlib.contextmanager

@@ -23,7 +23,7 @@ from tests.browser import Chromium, Firefox, Page, page
 from tests.described import HARBOUR
 from tests.effort import few_of
 from tests.integration.test_typescript_client import QUIET, SKIP_OWN_LIBRARY, project
-from tests.integration.worlds import LocalWorld, run_cli, world
+from tests.integration.worlds import LocalWorld, output_of, world
 from tests.js_packages import ROOT, run
 from tests.system_packages import provide
 from tests.waiting import until
@@ -31,12 +31,6 @@ from tests.waiting import until
 __all__ = ["project"]  # a fixture
 MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_cli import main; main()"
 PATIENT = "from agentworld_cli import completion; completion._TIMEOUT_SECONDS = 60"  # a busy machine needs longer
-
-
-async def output_of(*words: str) -> str:
-    result = await run_cli(*words)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
 
 
 @contextlib.asynccontextmanager

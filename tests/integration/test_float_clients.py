@@ -14,7 +14,7 @@ from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, page
-from tests.integration.worlds import LocalWorld, run_cli, world
+from tests.integration.worlds import LocalWorld, output_of, world
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run as run_javascript
 
@@ -48,9 +48,7 @@ async def sea(folder: Path, rules: str = RULES) -> AsyncIterator[str]:
 
 async def command(gateway: str, *words: str) -> str:
     """Run ``agentworld`` against a gateway, and return its output."""
-    result = await run_cli(*words, "-g", gateway)
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
+    return await output_of(*words, "-g", gateway)
 
 
 @needs_nodejs

@@ -14,8 +14,8 @@ from typing import Any
 from agentworld.world import World
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from tests.integration.test_genesis_modules import MODULES, copy_modules, run_json
-from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, verify, world
+from tests.integration.test_genesis_modules import MODULES, copy_modules
+from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, run_json, verify, world
 
 # The fork takes only milliseconds, so a signal from another process could come too late.
 DIE_BEFORE_THE_LAST_STEP = """

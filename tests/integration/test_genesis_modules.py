@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
-from typing import Any
 
 from agentworld_client.submit import Agent
 from agentworld_core.messages import ActionEnvelope
 from tests.counter import total
-from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, verify, world
+from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, run_json, verify, world
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "modules"
 MODULES = [
@@ -29,12 +28,6 @@ def copy_modules(folder: Path) -> None:
 
 def adds(actor: Agent, count: int) -> list[ActionEnvelope]:
     return [actor.act("counter.add", {"by": 2}) for _ in range(count)]
-
-
-async def run_json(*words: str) -> dict[str, Any]:
-    result = await run_cli(*words, "--output", "json")
-    assert result.returncode == 0, result.stderr
-    return dict(json.loads(result.stdout))
 
 
 async def test_genesis_modules_run_and_reach_joining_nodes_and_archives(tmp_path: Path) -> None:

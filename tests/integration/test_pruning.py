@@ -20,17 +20,11 @@ from agentworld_client.bucket.layout import PAGE_ROWS
 from agentworld_supervisor.ports import free_port
 from tests.history_questions import ask_random_questions, read_everything
 from tests.integration.buckets import SECRET, object_store, serving
-from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, verify, world
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, run_json, verify, world
 from tests.waiting import until
 
 GATEWAY = "aurora-gateway-0"
 SNAPSHOT_INTERVAL = 16
-
-
-async def run_json(*words: str) -> dict[str, Any]:
-    result = await run_cli(*words, "-o", "json")
-    assert result.returncode == 0, result.stderr
-    return dict(json.loads(result.stdout))
 
 
 async def get(local: LocalWorld, path: str) -> tuple[int, str]:

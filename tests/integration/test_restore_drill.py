@@ -18,8 +18,8 @@ from agentworld_client.bucket.layout import PAGE_ROWS
 from agentworld_node.backup.ownership import POLL_SECONDS, TAKEOVER_SECONDS
 from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
-from tests.integration.test_pruning import SNAPSHOT_INTERVAL, run_json, wait_until_pruned
-from tests.integration.worlds import LocalWorld, agents, moves, registrations, verify, world
+from tests.integration.test_pruning import SNAPSHOT_INTERVAL, wait_until_pruned
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_json, verify, world
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1500)]
 

@@ -19,9 +19,8 @@ from agentworld_node.backup.ownership import TAKEOVER_SECONDS
 from agentworld_supervisor.final_backup import find_takeover_note
 from agentworld_supervisor.ports import free_port
 from tests.integration.buckets import SECRET, object_store, serving
-from tests.integration.test_pruning import run_json
 from tests.integration.test_restore_drill import register
-from tests.integration.worlds import CLI, LocalWorld, world
+from tests.integration.worlds import CLI, LocalWorld, run_json, world
 
 
 class Restored:

@@ -288,6 +288,18 @@ async def run_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[s
     return await asyncio.to_thread(_FORK_SERVER.run, words, cwd=Path.cwd(), env=os.environ.copy())
 
 
+async def output_of(*words: str) -> str:
+    """Run ``agentworld`` like ``run_cli``, assert that it succeeds, and return its output."""
+    result = await run_cli(*words)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+async def run_json(*words: str) -> dict[str, Any]:
+    """Return the JSON output of a command that must succeed."""
+    return dict(json.loads(await output_of(*words, "--output", "json")))
+
+
 async def run_fresh_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
     """Run ``agentworld`` in a new interpreter, with pipes as its streams."""
     return await asyncio.to_thread(

@@ -14,7 +14,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli
-from tests.integration.test_genesis_modules import run_json
+from tests.integration.worlds import run_json
 from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_epoch, registrations, revocation, signer
 from tests.waiting import until
 

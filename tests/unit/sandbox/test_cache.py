@@ -20,20 +20,6 @@ from agentworld_sandbox.engine import Engine
 from tests.unit.sandbox.wat import module, run
 
 
-@pytest.fixture
-def compiled(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Return a list that records the content id of each compiled module."""
-    seen: list[str] = []
-    compile_module = Engine.compile
-
-    def recording(self: Engine, code: bytes) -> object:
-        seen.append(content_id(code))
-        return compile_module(self, code)
-
-    monkeypatch.setattr(Engine, "compile", recording)
-    return seen
-
-
 def only_file(folder: Path) -> Path:
     (path,) = folder.iterdir()
     return path

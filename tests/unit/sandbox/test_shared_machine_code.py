@@ -10,7 +10,6 @@ import pytest
 from agentworld_core.world.modules.sandbox import DESCRIPTION, PAGE_BYTES, CallFailed, InvalidModule, sections_of
 from agentworld_sandbox import WasmSandbox, binary
 from agentworld_sandbox import engine as engine_module
-from agentworld_sandbox.engine import Engine
 from agentworld_sandbox.images import split_memory, with_memory
 from agentworld_sandbox.scripts import build_script
 from tests.unit.sandbox.test_validation import mutant
@@ -39,29 +38,22 @@ def shown(sandbox, code, data=b"", **options):
     return run(sandbox, code, data, **options).output.rstrip(b"\0")
 
 
-@pytest.fixture
-def compilations(monkeypatch):
-    seen, compile_module = [], Engine.compile
-    monkeypatch.setattr(Engine, "compile", lambda engine, code: seen.append(code) or compile_module(engine, code))
-    return seen
-
-
 @pytest.mark.parametrize("place", ["memory", "disk"])
-def test_each_module_has_its_own_memory_after_one_compilation(tmp_path, compilations, place):
+def test_each_module_has_its_own_memory_after_one_compilation(tmp_path, compiled, place):
     texts, sandbox = [b"a long first text", b"second", b""], WasmSandbox()
     for text in texts * 2:
         for _ in range(3):  # a new instance, one that is saved, and one that is reset
             code = starting_with(text, description=text)
             assert shown(sandbox if place == "memory" else WasmSandbox(tmp_path), code) == text
-    assert len(compilations) == 1
+    assert len(compiled) == 1
 
 
 @pytest.mark.slow
-def test_an_edit_of_python_rules_needs_no_compilation(compilations):
+def test_an_edit_of_python_rules_needs_no_compilation(compiled):
     sandbox = WasmSandbox()
     for fish in (1, 2, "'many'"):
         sandbox.check(build_script("lake.py", RULES.format(fish).encode())[0], ("reduce",))
-    assert len(compilations) == 1
+    assert len(compiled) == 1
 
 
 def test_a_failed_call_leaves_nothing_for_another_module(sandbox):
