@@ -20,7 +20,7 @@ spec:
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: audit
-          image: localhost/agent-world/node:0.7.0
+          image: localhost/agent-world/node:0.8.0
           command:
             - sh
             - -c

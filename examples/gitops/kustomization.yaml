@@ -13,4 +13,4 @@ configurations:
   - name-references.yaml
 images:
   # Set newName to the node image in your registry.
-  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.7.0}
+  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.8.0}

@@ -4,4 +4,4 @@ kind: Kustomization
 resources: [mcp.yaml, policy.yaml]
 images:
   # Set newName to the node image in your registry.
-  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.7.0}
+  - {name: agent-world/node, newName: localhost/agent-world/node, newTag: 0.8.0}
