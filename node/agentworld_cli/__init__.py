@@ -57,6 +57,30 @@ def _main(name: str) -> None:
 
         if try_run_node_directly(sys.argv[1:]):
             return
+    if name == "agentworld" and _may_start_supervisor(sys.argv[1:]):
+        _run_with_fork_server(name)
+    else:
+        _run_command(name)
+
+
+def _may_start_supervisor(words: list[str]) -> bool:
+    return words[:1] in (["up"], ["dev"]) and {"--dry-run", "-h", "--help"}.isdisjoint(words)
+
+
+def _run_with_fork_server(name: str) -> None:
+    """Run a command whose child processes share its imports. It has not read any manifest or key yet."""
+    # The CLI's own modules come later, because they adapt to the terminal, which the child processes do not have.
+    import agentworld_supervisor.supervisor  # noqa: F401
+    from agentworld_supervisor.launcher import FORK_SERVER
+
+    FORK_SERVER.fork_from_here()
+    try:
+        _run_command(name)
+    finally:
+        FORK_SERVER.close()
+
+
+def _run_command(name: str) -> None:
     from agentworld_cli.app import main as run
     from agentworld_cli.error_handler import guarded
     from agentworld_cli.release import checked_version, checks_data_format, print_version

@@ -24,7 +24,6 @@ from agentworld_supervisor.joining import prepare_peering
 from agentworld_supervisor.ports import LOOPBACK, free_port, is_free
 from agentworld_supervisor.processes import NodeProcess, rotate_log, terminate_leftover
 from agentworld_supervisor.world_dir import WorldDir
-from agentworld_util.child_process import agentworld_command
 
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - other parties must reach this validator
 
@@ -301,7 +300,7 @@ class Fleet:
         process = NodeProcess(
             node_id,
             folder,
-            command=agentworld_command("node", "--config", str(folder / "config.json")),
+            arguments=("node", "--config", str(folder / "config.json")),
             prepare=lambda: self._prepare(node_id),
         )
         self._started_with[node_id] = self._configs[node_id]

@@ -21,8 +21,9 @@ from pathlib import Path
 
 from agentworld_core.backoff import Backoff
 from agentworld_node.backup.stop_report import MAX_TAKEOVER_STOP_SECONDS
-from agentworld_node.util.parent import PARENT_VARIABLE
 from agentworld_supervisor.files import write_file
+from agentworld_supervisor.launcher import launch_node
+from agentworld_util.forks import ForkedProcess
 from agentworld_util.os_errors import as_agentworld_error
 
 log = logging.getLogger(__name__)
@@ -36,26 +37,28 @@ MAX_LOG_BYTES = 32 * 1024 * 1024
 MIN_FREE_BYTES = 64 * 1024
 POLL_SECONDS = 0.05
 
+_KILL_CAUSE = "killed by another process, or out of memory"
 _PERMANENT_ERRORS = re.compile(r"error \((newer_format|votes_missing)\)")
 """Matches the errors of a node that no restart can fix."""
 
 
 class NodeProcess:
-    """Runs one node as a child process, and restarts it with exponential backoff until ``stop`` is called.
+    """Runs one node in a process of its own, and restarts it with exponential backoff until ``stop`` is called.
 
-    ``prepare`` is called before each start, and may return options to append to ``command``. ``last_error`` describes
-    the most recent exit or failed start.
+    ``prepare`` is called before each start, and may return options to append to ``arguments``. ``last_error``
+    describes the most recent exit or failed start.
     """
 
     def __init__(
-        self, node_id: str, folder: Path, *, command: Sequence[str], prepare: Callable[[], Sequence[str] | None]
+        self, node_id: str, folder: Path, *, arguments: Sequence[str], prepare: Callable[[], Sequence[str] | None]
     ):
         self.node_id = node_id
         self.log_file = folder / "log"
         self._pid_file = folder / "pid"
-        self._command = command
+        self._arguments = arguments
         self._prepare = prepare
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: ForkedProcess | None = None
+        self._launching = asyncio.Lock()
         self._restart_task: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._started_at = 0.0
@@ -83,24 +86,26 @@ class NodeProcess:
     async def stop_after_takeover(self) -> None:
         """Let the node take over the backup and exit, and wait a limited time for that. Call ``stop`` afterwards."""
         self._stopping.set()
-        process = self._process
+        async with self._launching:
+            process = self._process
         if process is not None and process.returncode is None:
             process.send_signal(signal.SIGUSR1)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), MAX_TAKEOVER_STOP_SECONDS)
+                await asyncio.wait_for(process.wait_async(), MAX_TAKEOVER_STOP_SECONDS)
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM and wait for it to exit. Kill it if that takes more than 25 seconds."""
         self._stopping.set()
-        process = self._process
+        async with self._launching:  # a process that is being launched must be stopped too
+            process = self._process
         if process is not None and process.returncode is None:
             process.terminate()
             try:
-                await asyncio.wait_for(process.wait(), STOP_TIMEOUT_SECONDS)
+                await asyncio.wait_for(process.wait_async(), STOP_TIMEOUT_SECONDS)
             except TimeoutError:
                 log.warning("node %s did not stop within %d s; killing it", self.node_id, STOP_TIMEOUT_SECONDS)
                 process.kill()
-                await process.wait()
+                await process.wait_async()
         if self._restart_task is not None:
             # The task ends automatically, unless it is sleeping before a restart.
             self._restart_task.cancel()
@@ -119,11 +124,7 @@ class NodeProcess:
         while not self._stopping.is_set():
             started, log_offset = loop.time(), _size(self.log_file)
             try:
-                code = await self._run_once()
-                # A process that got SIGKILL had no chance to log the cause.
-                kill_cause = "killed by another process, or out of memory"
-                cause = kill_cause if code == -signal.SIGKILL else exit_message(self.log_file, since=log_offset)
-                failure = f"terminated with {_describe_exit_code(code)}: {cause}"
+                failure = self._describe_exit(await self._run_once(), log_offset)
             except Exception as error:
                 log.debug("failed to start node %s", self.node_id, exc_info=True)
                 failure = f"failed to start: {as_agentworld_error(error, path=self.log_file.parent)}"
@@ -139,21 +140,22 @@ class NodeProcess:
             await asyncio.sleep(backoff.delay)
             backoff.increase()
 
-    async def _run_once(self) -> int:
-        """Start the node process, wait until it exits, and return its exit code (negative for a signal)."""
-        options = self._prepare() or ()
+    def _describe_exit(self, process: ForkedProcess, log_offset: int) -> str:
+        if process.has_lost_server:
+            return f"stopped, because its fork server was {_KILL_CAUSE}"
+        # A process that got SIGKILL had no chance to log the cause.
+        cause = _KILL_CAUSE if process.returncode == -signal.SIGKILL else exit_message(self.log_file, since=log_offset)
+        return f"terminated with {_describe_exit_code(process.returncode)}: {cause}"
+
+    def _launch(self, arguments: Sequence[str]) -> ForkedProcess:
         with self.log_file.open("ab") as output:
-            process = self._process = await asyncio.create_subprocess_exec(
-                *self._command,
-                *options,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                # In its own session, the node does not receive Ctrl-C; only the supervisor does. The node exits
-                # automatically if the supervisor is gone.
-                start_new_session=True,
-                env={**os.environ, PARENT_VARIABLE: str(os.getpid())},
-            )
+            return launch_node(self.node_id, arguments, output=output.fileno())
+
+    async def _run_once(self) -> ForkedProcess:
+        """Start the node process, and return it after it has exited."""
+        options = self._prepare() or ()
+        async with self._launching:
+            process = self._process = await asyncio.to_thread(self._launch, [*self._arguments, *options])
         self.starts += 1
         self._started_at = time.monotonic()
         try:
@@ -167,7 +169,8 @@ class NodeProcess:
                 self._pid_file,
                 error.strerror,
             )
-        return await process.wait()
+        await process.wait_async()
+        return process
 
 
 def exit_message(log_file: Path, *, since: int = 0) -> str:
@@ -226,13 +229,14 @@ async def terminate_supervisors(pids: Iterable[int]) -> None:
 
 
 def _runs_in(folder: Path, pid: int) -> bool:
-    """Return whether a process was started with the configuration file in this node directory.
+    """Return whether a process writes its output to the log in this node directory.
 
     If a running world was copied, the pid files in the copy name the processes of the original, which must be left
     alone.
     """
     try:
-        return os.fsencode(folder / "config.json") in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        # The paths are compared, and not the files, because a copy may consist of hard links.
+        return os.readlink(f"/proc/{pid}/fd/1").removesuffix(" (deleted)") == os.path.realpath(folder / "log")
     except OSError:  # the process has exited, or the system has no /proc
         return False
 

@@ -10,7 +10,6 @@ import asyncio
 import math
 import re
 import shlex
-import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -30,6 +29,7 @@ from agentworld_supervisor.lockfile import (
 )
 from agentworld_supervisor.processes import describe_full_disk, exit_message, terminate_supervisors
 from agentworld_supervisor.status import WorldState
+from agentworld_util.forks import ForkedProcess
 
 START_TIMEOUT_SECONDS = 90.0
 SETTLE_TIMEOUT_SECONDS = 180.0
@@ -114,7 +114,7 @@ async def _pause(state: WorldState) -> None:
 
 async def until_running(
     folder: Path,
-    process: subprocess.Popen[bytes],
+    process: ForkedProcess,
     output_file: Path,
     *,
     on_progress: Callable[[str], None] = lambda _line: None,

@@ -304,8 +304,7 @@ def local_world(meter: Meter, **spec: object) -> Iterator[str]:
     run_command(f"up -f {write('world.yaml', json.dumps(world))} --data world --port {port} --detach")
     try:
         nodes = [json.loads(file.read_bytes())["pid"] for file in Path("world").glob("nodes/*/pid")]
-        supervisor = Path(f"/proc/{nodes[0]}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[1]
-        meter.servers = [*nodes, int(supervisor)]
+        meter.servers = [*nodes, json.loads(Path("world/supervisor.json").read_bytes())["pid"]]
         yield f"http://127.0.0.1:{port}"
     finally:
         run_command("down --data world")

@@ -24,7 +24,6 @@ from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, own_contain
 from tests.e2e.traffic import Traffic, assert_each_once
 from tests.integration import parties
 from tests.integration.blackbox.machines import run
-from tests.integration.fork_server import ForkServer
 
 NAME = "uni"
 NODE_PORT = 30_041
@@ -51,7 +50,6 @@ class Host(parties.Host):
         place = f"/proc/{first.pid}/ns"
         inside = (f"--net={place}/net", f"--mount={place}/mnt", f"--pid={place}/pid_for_children")
         self._there = ("nsenter", *inside, f"--wd={self.folder}")
-        self._fork_server = ForkServer(*self._there)
         bridge = json.loads(subprocess.check_output(["ip", "-json", "route", "get", node_ip]))[0]["dev"]
         run("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(first.pid))
         stack.callback(run, "ip", "link", "delete", cable)

@@ -30,9 +30,9 @@ from agentworld_core.signing import sign
 from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_supervisor.world_dir import WorldDir
+from tests import processes
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
-from tests.integration.fork_server import ForkServer
 from tests.integration.worlds import CLI, SECONDS, resource
 from tests.waiting import until
 
@@ -55,7 +55,6 @@ class Host:
         self.home = WorldDir(self.folder / "agentworld" / name)
         self.folder.mkdir()
         self._there = ("nsenter", f"--net={NAMESPACES / name}")
-        self._fork_server = ForkServer(*self._there)
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "link", "set", f"to-{name}", "master", "hub", "up")
@@ -68,7 +67,7 @@ class Host:
         return environment | {"XDG_DATA_HOME": str(self.folder)} | ({"PYTHONPATH": self.code} if self.code else {})
 
     async def start(self, *words: object) -> asyncio.subprocess.Process:
-        return await asyncio.create_subprocess_exec(
+        return await processes.create_subprocess_exec(
             *self._there,
             *CLI,
             *map(str, words),
@@ -87,12 +86,8 @@ class Host:
 
     async def tries(self, *words: object) -> subprocess.CompletedProcess[str]:
         """Run ``agentworld`` on this host, and return its result even if it fails."""
-        if self.code:
-            process = await self.start(*words)
-            out, err = await asyncio.wait_for(process.communicate(), SECONDS)
-            return subprocess.CompletedProcess(words, process.returncode, out.decode(), err.decode())
-        arguments = [str(word) for word in words]
-        return await asyncio.to_thread(self._fork_server.run, arguments, cwd=self.folder, env=self._environment())
+        command = [*self._there, *CLI, *words]
+        return await asyncio.to_thread(processes.run, command, cwd=self.folder, env=self._environment())
 
     async def prints(self, *words: object) -> str:
         """Run ``agentworld`` on this host, assert that it succeeds, and return its stdout."""

@@ -25,6 +25,7 @@ from agentworld_core.ids import peer_id_of
 from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.ports import free_port
 from agentworld_util.extras import libp2p_notice
+from tests import processes
 from tests.integration import buckets
 from tests.integration.worlds import CLI, SECONDS, resource, run_cli
 from tests.stranger import Leak, Stranger, listening_addresses
@@ -80,7 +81,7 @@ class Program:
     def __init__(self, *command: str):
         self._output = Path(f"output-{len(list(Path().glob('output-*')))}")
         with self._output.open("wb") as file:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            self.process = processes.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
 
     def has_ended_or_waits(self) -> bool:
         """Return whether the program has ended, or is a restored world that waits to take over its backup."""

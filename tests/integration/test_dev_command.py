@@ -18,6 +18,7 @@ import segno
 from agentworld_cli.dev.target import dev_world_dir
 from agentworld_cli.local.supervision import clear_world
 from agentworld_supervisor.processes import start_time
+from tests import processes
 from tests.integration.worlds import CLI, run_cli
 from tests.waiting import until
 
@@ -63,7 +64,7 @@ class Session:
 def start(file: Path, out: Path, *more: str) -> subprocess.Popen[bytes]:
     words = [*CLI, "dev", str(file), *more]
     with out.open("wb") as output:
-        return subprocess.Popen(words, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=True)
+        return processes.Popen(words, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
 @asynccontextmanager

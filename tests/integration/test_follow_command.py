@@ -9,6 +9,7 @@ import re
 import signal
 from pathlib import Path
 
+from tests import processes
 from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
 from tests.waiting import until
 
@@ -22,7 +23,7 @@ async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path:
         urls = [local.url(name) for name in gateways]
         words = ("follow", "--from", "1", "--count", str(BLOCKS), "-o", "json")
         chosen = [word for url in urls for word in ("--gateway", url)]
-        follower = await asyncio.create_subprocess_exec(
+        follower = await processes.create_subprocess_exec(
             *CLI, *words, *chosen, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
         )
         assert follower.stdout is not None

@@ -25,7 +25,6 @@ from tests.integration.worlds import (
     registrations,
     resource,
     run_cli,
-    run_fresh_cli,
     verify,
     world,
 )
@@ -227,7 +226,7 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
     local.data = tmp_path / "agentworld" / "aurora"
     try:
         words = ("up", "-f", "-", "--port", "0", "--detach", "--output", "json")
-        started = await run_fresh_cli(*words, typed=json.dumps(world(1, network={"port": 4002})))
+        started = await run_cli(*words, typed=json.dumps(world(1, network={"port": 4002})))
         assert started.returncode == 0, started.stderr
         notes = json.loads(started.stdout)["notices"]
         (ignored,) = [note for note in notes if "no effect" in note]
@@ -235,13 +234,13 @@ async def test_detached_world_is_found_by_status_and_stopped_by_down(
         state = WorldState.from_dict(json.loads(started.stdout))
         assert (state.phase, state.data) == ("Running", str(local.data))
 
-        status = await run_fresh_cli("status", "--gateway", state.gateway, "--output", "json")
+        status = await run_cli("status", "--gateway", state.gateway, "--output", "json")
         assert json.loads(status.stdout)["local_world"]["world"] == "aurora"
-        shown = await run_fresh_cli("status", "--gateway", state.gateway)
+        shown = await run_cli("status", "--gateway", state.gateway)
         assert "World aurora: running" in shown.stdout
         assert "Node aurora-gateway-0" in shown.stdout
         assert "progress idle:" in shown.stdout
-        why = await run_fresh_cli("consensus", "status", "--node", "aurora-0")
+        why = await run_cli("consensus", "status", "--node", "aurora-0")
         assert "ok idle:" in why.stdout, why.stderr
         assert re.search(r"World aurora\b.* aurora-0", why.stdout)
 

@@ -21,6 +21,7 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.types import ToolListChangedNotification
 
 from agentworld_client.agent import connect
+from tests import processes
 from tests.integration.test_dev_command import session
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, world
 from tests.waiting import until
@@ -31,7 +32,7 @@ FEAST = '\n\n@on("town.feast")\ndef feast(town, action):\n    """Gives a feast."
 
 @asynccontextmanager
 async def mcp_process(*words):
-    process = await asyncio.create_subprocess_exec(
+    process = await processes.create_subprocess_exec(
         *CLI,
         "mcp",
         *map(str, words),

@@ -14,6 +14,7 @@ import jsonschema
 import pytest
 
 from agentworld_client.mcp.usage import usage_table
+from tests import processes
 from tests.model_api import api_error, completion, is_probe, serve_model_api
 from tests.readme import ROOT
 
@@ -53,7 +54,7 @@ def list_turns(api):
 async def python(*words):
     """Yield a process of Python, whose output is one pipe."""
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
-    process = await asyncio.create_subprocess_exec(sys.executable, *words, **pipes)
+    process = await processes.create_subprocess_exec(sys.executable, *words, **pipes)
     try:
         async with asyncio.timeout(120):
             yield process

@@ -26,6 +26,7 @@ from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ids import peer_id_of
+from tests import processes
 from tests.browser import Chromium, page
 from tests.integration.worlds import CLI, LocalWorld, run_cli, world
 from tests.waiting import until
@@ -48,7 +49,7 @@ def pond(folder: Path, *, native: bool = False) -> World:
 @contextlib.asynccontextmanager
 async def running(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
     pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*CLI, *words, stdout=pipe, stderr=pipe)
+    process = await processes.create_subprocess_exec(*CLI, *words, stdout=pipe, stderr=pipe)
     try:
         yield process
     finally:

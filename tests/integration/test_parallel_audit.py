@@ -17,7 +17,7 @@ import yaml
 from agentworld_cli.sources import open_source
 from agentworld_client.audit import archive_index, parallel, range_workers
 from agentworld_node.storage.world_file import WorldFile
-from tests import readme
+from tests import processes, readme
 from tests.integration.worlds import CLI, SECONDS
 from tests.unit.cli.commands.test_offline_audit import invoke, write_data_dir
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_genesis
@@ -128,10 +128,7 @@ def blocked_audit(data, store):
         os.mkfifo(store / name)
     jobs = [] if len(os.sched_getaffinity(0)) > 1 else ["--jobs=2"]
     words = [*CLI, "verify", data, "--store", store, "-o", "json", *jobs]
-    # A shell makes its background jobs ignore Ctrl-C, and the tests may run as one.
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True) as command:
-        signal.signal(signal.SIGINT, previous)
+    with processes.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True) as command:
         try:
             wait_until(lambda: len(os.listdir(store)) > 2, "a worker has verified a block")
             yield command, psutil.Process(command.pid).children()

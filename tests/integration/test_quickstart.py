@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 
 async def json_of(*words: str) -> Any:
-    result = await run_fresh_cli(*words, "--output", "json")
+    result = await run_cli(*words, "--output", "json")
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout)
 
@@ -27,7 +27,7 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     monkeypatch.chdir(tmp_path)
-    tried = await run_fresh_cli("up", "--dry-run", "--port", "0")
+    tried = await run_cli("up", "--dry-run", "--port", "0")
     assert "world/aurora created (dry run)" in tried.stdout, tried.stderr
     assert not (tmp_path / "share").exists()
     commands = [["down", "aurora"]]
@@ -51,16 +51,16 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
             assert result.returncode == 0, result.stderr
             assert (link in result.stdout) == (command == ["status"])
 
-        reset = await run_fresh_cli("reset", "--yes")
+        reset = await run_cli("reset", "--yes")
         assert reset.returncode == 0, reset.stderr
         assert not (await json_of("list"))[0]["running"]
-        stopped = await run_fresh_cli("module", "list")
+        stopped = await run_cli("module", "list")
         assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
         again = await json_of("up", "--port", "0", "--detach")
         assert again["height"] == 0
         assert again["genesis_hash"] not in started.stdout
         assert (tmp_path / "share/agentworld/aurora/tokens/default").read_text().strip() not in link
     finally:
-        ended = await run_fresh_cli(*commands[-1])
+        ended = await run_cli(*commands[-1])
     assert ended.returncode == 0, ended.stderr
     assert f"agentworld up {before['world']}" in ended.stdout

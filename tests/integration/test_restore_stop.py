@@ -18,6 +18,7 @@ from agentworld_control.conditions import QUORUM_AVAILABLE, READY
 from agentworld_node.backup.ownership import TAKEOVER_SECONDS
 from agentworld_supervisor.final_backup import find_takeover_note
 from agentworld_supervisor.ports import free_port
+from tests import processes
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.test_restore_drill import register
 from tests.integration.worlds import CLI, LocalWorld, run_json, world
@@ -45,7 +46,7 @@ class Restored:
 async def down(local: LocalWorld, *words: str, interrupts: bool = False, exit_code: int = 0) -> tuple[str, str]:
     """Run `agentworld down`, and return its first notice and the problem of the bucket."""
     command = [*CLI, "down", "--data", str(local.data), "-o", "json", *words]
-    process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    process = await processes.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     notice = await process.stderr.readline()
     if interrupts:
         process.send_signal(signal.SIGINT)
@@ -111,7 +112,7 @@ async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds
 
     command = [*CLI, "status", "--gateway", state.gateway]
     environment = {**os.environ, "AGENTWORLD_DATA": str(worlds.copy.data)}
-    shown = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, text=True)
+    shown = await asyncio.to_thread(processes.run, command, env=environment)
     assert (shown.returncode, "the world aurora is stopping" in shown.stderr) == (3, True), shown.stderr
     assert ("Stopped" in shown.stdout, "to observe" in shown.stdout) == (True, False)
     await down(worlds.copy, "--skip-takeover")

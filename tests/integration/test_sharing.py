@@ -27,6 +27,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ROLE_LIMIT_HEADER
 from agentworld_node.api.server import OPERATIONS
 from agentworld_supervisor.endpoints import find_endpoint
+from tests import processes
 from tests.browser import Chromium, page
 from tests.integration.blackbox import isolation
 from tests.integration.test_typescript_access import FORBID_POST, run
@@ -213,7 +214,7 @@ async def test_dev_share_prints_a_working_link(tmp_path: Path) -> None:
     rules.write_text('from agentworld import on\n\n\n@on("town.wave")\ndef wave(state, action):\n    return 1\n')
     async with LocalWorld(tmp_path, world(1)) as local:
         words = ("dev", str(rules), "--share", "-g", (await local.up()).gateway, "-o", "json")
-        process = await asyncio.create_subprocess_exec(*CLI, *words, stdout=subprocess.PIPE)
+        process = await processes.create_subprocess_exec(*CLI, *words, stdout=subprocess.PIPE)
         try:
             links = json.loads(await process.stdout.readline())["shared"]
             assert (await answer(f"{links['look']}/v1/status"))[0] == 200

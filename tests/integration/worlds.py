@@ -32,13 +32,12 @@ from agentworld_supervisor.final_backup import TAKING_OVER
 from agentworld_supervisor.lockfile import find_supervisor
 from agentworld_supervisor.processes import start_time
 from agentworld_supervisor.status import WorldState
-from tests.integration.fork_server import TIMEOUT_SECONDS, ForkServer
+from tests import processes
+from tests.processes import CLI, TIMEOUT_SECONDS
 from tests.waiting import until
 
 SECONDS = 200.0
 """Timeout for waits. Only a hang reaches it, even where a process needs a minute to start."""
-CLI = (sys.executable, "-P", "-m", "agentworld_node")
-_FORK_SERVER = ForkServer()
 
 FAST = {
     "consensus": {"blockInterval": "100ms"},
@@ -106,7 +105,7 @@ class LocalWorld:
         assert self._supervisor is None or self._supervisor.poll() is not None
         command = [*CLI, "up", "-f", str(self._manifests), "--data", str(self.data), "--port", "0", *words]
         with self._out.open("ab") as out:
-            self._supervisor = subprocess.Popen(
+            self._supervisor = processes.Popen(
                 command,
                 stdout=stdout or out,
                 stderr=subprocess.STDOUT,
@@ -282,10 +281,8 @@ def moves(actors: Sequence[Agent], count: int) -> list[ActionEnvelope]:
 
 
 async def run_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    """Run ``agentworld`` in a process of its own, with `typed` as its standard input. See ``fork_server``."""
-    if typed or sys.platform != "linux":  # the system libraries of macOS do not survive a fork
-        return await run_fresh_cli(*words, typed=typed)
-    return await asyncio.to_thread(_FORK_SERVER.run, words, cwd=Path.cwd(), env=os.environ.copy())
+    """Run ``agentworld`` in a process of its own, with `typed` as its standard input. See ``processes``."""
+    return await asyncio.to_thread(processes.run, [*CLI, *words], typed=typed)
 
 
 async def output_of(*words: str) -> str:
@@ -301,7 +298,7 @@ async def run_json(*words: str) -> dict[str, Any]:
 
 
 async def run_fresh_cli(*words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    """Run ``agentworld`` in a new interpreter, with pipes as its streams."""
+    """Run ``agentworld`` in a new interpreter, which imports only the modules that the command asks for."""
     return await asyncio.to_thread(
         subprocess.run, [*CLI, *words], capture_output=True, text=True, input=typed, timeout=TIMEOUT_SECONDS
     )

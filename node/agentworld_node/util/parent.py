@@ -3,4 +3,7 @@
 from __future__ import annotations
 
 PARENT_VARIABLE = "AGENTWORLD_PARENT_PID"
-"""The environment variable with the supervisor's process id. Only the nodes of a supervisor have it."""
+"""The environment variable with the process ID of the supervisor's fork server, which exits with the supervisor.
+
+Only the nodes of a supervisor have it.
+"""

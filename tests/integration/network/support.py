@@ -7,7 +7,6 @@ import contextlib
 import functools
 import itertools
 import json
-import os
 import signal
 import sys
 import threading
@@ -23,11 +22,10 @@ from agentworld_node.network.interface import Limits, Network, Peer, PeerUnavail
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_supervisor.ports import free_port
-from tests import waiting
+from tests import processes, waiting
 from tests.integration.network.libp2p_only import Libp2pOnlyNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 
-ROOT = Path(__file__).parents[3]
 TOPIC = "aw.w.action"
 PATIENCE = 120.0
 ECHO = "/aw/rr/1.0.0/echo"
@@ -201,14 +199,13 @@ class NodeProcess:
         return Peer(self.peer_id, (f"127.0.0.1:{self.port}",))
 
     async def start(self, peers: Sequence[Peer]) -> None:
-        self._process = await asyncio.create_subprocess_exec(
+        self._process = await processes.create_subprocess_exec(
             sys.executable,
             *("-m", "tests.integration.network.node_process", self.kind),
             self.seed.hex(),
             str(self.port),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            env=os.environ | {"PYTHONPATH": f"{ROOT / 'node'}:{ROOT}"},
         )
         self._reader = asyncio.create_task(self._read())
         await self.ask("peers", peers=[[peer.peer_id, list(peer.addresses)] for peer in peers])

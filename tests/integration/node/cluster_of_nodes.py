@@ -19,6 +19,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
 from agentworld_supervisor.ports import free_port
+from tests import processes
 from tests.unit.node.material import Material
 from tests.waiting import until
 
@@ -57,7 +58,7 @@ class NodeProcess:
     def start(self) -> None:
         assert not self.runs
         with self.log.open("ab") as out:
-            self._process = subprocess.Popen(
+            self._process = processes.Popen(
                 self.command(), stdout=out, stderr=out, stdin=subprocess.DEVNULL, env=self.environment()
             )
 
@@ -231,7 +232,7 @@ async def cluster(material: Material) -> AsyncIterator[Cluster]:
 
 async def run_cli(*words: str, seconds: float = PATIENCE) -> tuple[int, str, str]:
     """Run ``agentworld`` in a subprocess, and return its exit code, stdout and stderr."""
-    process = await asyncio.create_subprocess_exec(
+    process = await processes.create_subprocess_exec(
         *CLI,
         *words,
         stdin=asyncio.subprocess.DEVNULL,

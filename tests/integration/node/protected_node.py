@@ -22,7 +22,7 @@ from tests.integration.node.cluster_of_nodes import NodeProcess
 from tests.unit.node.material import Material
 from tests.waiting import until
 
-PROGRAM = Path(__file__).with_name("quick_reload_node.py")
+PROGRAM = (sys.executable, "-m", "tests.integration.node.quick_reload_node")
 INTERNAL_KEY = InternalKey("5e" * 32)
 TOKENS = {
     "team": "team-0123456789abcdef0123456789",
@@ -65,7 +65,7 @@ class ProtectedNode(NodeProcess):
 
     def command(self) -> Sequence[str]:
         access = ("--access-file", str(self.access_file), "--internal-port", str(self.internal_port))
-        return (sys.executable, str(PROGRAM), "node", "--config", str(self._config), *access)
+        return (*PROGRAM, "node", "--config", str(self._config), *access)
 
     def client_with(self, token: str, **options: Any) -> GatewayClient:
         return GatewayClient(self.url, credentials=Credentials(token=token, tls=self.trust), **options)

@@ -25,6 +25,7 @@ from agentworld_node.api import refusal_pacing
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
 from agentworld_supervisor.ports import free_port
 from agentworld_util.certificates import describe_certificate
+from tests import processes
 from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant
@@ -326,7 +327,7 @@ async def test_an_observer_with_an_access_file_is_guarded(node):
     client_port, internal_port = free_port(), free_port()
     origin = ("--world", WORLD, "--genesis-hash", genesis_hash(node.material.genesis))
     ports = ("--peer", f"127.0.0.1:{node.p2p_port}", "--port", str(client_port), "--internal-port", str(internal_port))
-    observer = await asyncio.create_subprocess_exec(
+    observer = await processes.create_subprocess_exec(
         *CLI, "observe", *origin, *ports, "--access-file", node.access_file, stdout=subprocess.DEVNULL
     )
     try:
@@ -363,7 +364,7 @@ def test_a_node_does_not_start_without_a_valid_access_file(tmp_path, content):
     node.access_file.unlink()
     if content is not None:
         node.access_file.write_text(content)
-    result = subprocess.run(node.command(), capture_output=True, text=True, timeout=PATIENCE, check=False)
+    result = processes.run(node.command())
     assert result.returncode == 1
     assert "--access-file" in result.stderr
     assert "Traceback" not in result.stderr

@@ -7,7 +7,6 @@ import dataclasses
 import itertools
 import json
 import re
-import subprocess
 
 import aiohttp
 import pytest
@@ -23,6 +22,7 @@ from agentworld_core.errors import Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
+from tests import processes
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.sealed_bids import RESERVE, write_sealed_bids
@@ -307,7 +307,7 @@ class TestClient:
         monkeypatch.setenv("AGENTWORLD_TOKEN", PLAYERS)
         monkeypatch.setenv("AGENTWORLD_GATEWAY", node.url)
         submitted, followed, viewed = (
-            subprocess.run([*CLI, *words], capture_output=True, text=True, timeout=PATIENCE, check=False)
+            processes.run([*CLI, *words])
             for words in (
                 ["submit", "--agent", "typist", "bids.seal", "amount=5"],
                 ["follow"],

@@ -46,6 +46,9 @@ async def check_history(world: Cluster, *names: str) -> None:
 
 async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, others=("g0",))) as world:
+        # Forks share their hash seed. As on Kubernetes, each of these nodes is a new interpreter with its own.
+        for number, node in enumerate(world.nodes.values(), 1):
+            node.variables["PYTHONHASHSEED"] = str(number)
         await world.start()
         agents, actions = registrations(200)
         await world.commit("g0", actions)

@@ -6,11 +6,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -20,6 +18,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.gc import collect
 from agentworld_node.storage.world_file import WorldFile
+from tests import processes
 from tests.effort import seeds
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.data_dirs import contents, fill, long_chain
@@ -27,7 +26,6 @@ from tests.unit.node.storage.damage import flip_blob, lose_blob
 
 pytestmark = pytest.mark.integration
 
-REPOSITORY = Path(__file__).parents[3]
 SEEDS = seeds("STORE_KILLS", 10, some=1)
 
 
@@ -51,15 +49,7 @@ def made(tmp_path_factory: pytest.TempPathFactory, chain: Chain) -> Path:
 
 def run(folder: Path, *words: str, operation: int = 0) -> tuple[int, dict[str, int]]:
     """Run ``victim.py``. Return its exit code and the last number that it printed for each label."""
-    done = subprocess.run(
-        [sys.executable, "-m", "tests.integration.storage.victim", str(operation), *words, str(folder)],
-        check=False,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join((str(REPOSITORY / "node"), str(REPOSITORY)))},
-        cwd=REPOSITORY,
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
+    done = processes.run([sys.executable, "-m", "tests.integration.storage.victim", operation, *words, folder])
     assert done.returncode in (0, -signal.SIGKILL), done.stdout + done.stderr
     lines = [line.split() for line in done.stdout.splitlines()]
     return done.returncode, {line[0]: int(line[1]) for line in lines if len(line) == 2 and line[1].isdecimal()}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from agentworld_client.bucket.layout import blob_name, segment_folder
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
+from tests import processes
 from tests.effort import few_of
 from tests.integration.storage.pruning_victim import create_pruner
 from tests.unit.node.backup.test_uploader import write_key
@@ -21,7 +21,6 @@ from tests.unit.node.maintenance.data_dirs import fill, long_chain
 
 pytestmark = pytest.mark.integration
 
-REPOSITORY = Path(__file__).parents[3]
 # For each of two pages: repair an object, publish the page, move the first height, and delete four blocks.
 OPERATIONS = [3, 4, 5, 1, 2, *range(6, 15)]
 
@@ -45,7 +44,7 @@ async def test_node_killed_while_pruning_loses_no_block(
             (tmp_path / "bucket" / blob_name(chain.bundles[height - 1].block.segments[0].content_hash)).unlink()
 
     command = [sys.executable, "-m", "tests.integration.storage.pruning_victim", str(operation), str(tmp_path), layout]
-    victim = await asyncio.to_thread(subprocess.run, command, cwd=REPOSITORY, capture_output=True, timeout=120)
+    victim = await asyncio.to_thread(processes.run, command)
     assert victim.returncode == -signal.SIGKILL, victim.stdout + victim.stderr
 
     assert check(data).is_intact

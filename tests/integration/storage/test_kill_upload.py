@@ -23,6 +23,7 @@ from agentworld_client.bucket.snapshot_search import list_snapshots
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_supervisor.ports import free_port
+from tests import processes
 from tests.integration.bucket_proxy import BucketProxy, Request
 from tests.integration.buckets import create_uploader, run_until_complete, serving, write_manifests
 from tests.integration.storage.upload_victim import use_small_pages
@@ -71,7 +72,7 @@ class Victim:
 async def running_victim(folder: Path, port: int) -> AsyncIterator[Victim]:
     command = [sys.executable, "-m", "tests.integration.storage.upload_victim", str(folder), str(port)]
     pipe = asyncio.subprocess.PIPE
-    victim = Victim(process=await asyncio.create_subprocess_exec(*command, cwd=REPOSITORY, stdin=pipe, stdout=pipe))
+    victim = Victim(process=await processes.create_subprocess_exec(*command, cwd=REPOSITORY, stdin=pipe, stdout=pipe))
     try:
         yield victim
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import functools
 import json
@@ -10,20 +11,32 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_supervisor import processes
+from agentworld_supervisor import launcher, processes
 from agentworld_supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
+from agentworld_util.forks import ForkServer
 from tests import waiting
 from tests.prerequisites import needs_linux
+from tests.processes import ROOT
 
 pytestmark = pytest.mark.real_time
 
-SLEEP = (sys.executable, "-c", "import time; time.sleep(600)")
+SLEEP = ("import time; time.sleep(600)",)
+
+
+@pytest.fixture(autouse=True)
+def nodes_that_run_a_statement(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(launcher, "ENTRY_POINT", "tests.unit.util.statement")
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    with contextlib.closing(ForkServer(())) as server:
+        monkeypatch.setattr(launcher, "FORK_SERVER", server)
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -36,7 +49,7 @@ eventually = functools.partial(waiting.eventually, seconds=60)
 
 
 def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path) -> None:
-    assert NodeProcess("aurora-0", tmp_path, command=("true",), prepare=lambda: None).started_recently
+    assert NodeProcess("aurora-0", tmp_path, arguments=(), prepare=lambda: None).started_recently
 
 
 async def test_a_failed_start_is_reported_and_retried(
@@ -54,7 +67,7 @@ async def test_a_failed_start_is_reported_and_retried(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(processes, "write_file", refuse)  # fails the write of the pid file, which is optional
-    process = NodeProcess("aurora-0", tmp_path, command=SLEEP, prepare=prepare)
+    process = NodeProcess("aurora-0", tmp_path, arguments=SLEEP, prepare=prepare)
     process.start()
     try:
         await eventually(lambda: process.pid is not None)
@@ -72,16 +85,25 @@ async def test_a_failed_start_is_reported_and_retried(
     assert "unexpected KeyError" in seen[2]
 
 
-def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path: Path) -> None:
+async def test_a_node_that_is_being_launched_is_stopped_too(tmp_path: Path) -> None:
+    is_launching = asyncio.Event()
+    process = NodeProcess("aurora-0", tmp_path, arguments=SLEEP, prepare=is_launching.set)
+    process.start()
+    await is_launching.wait()
+    await process.stop()
+    assert (process.starts, process.pid) == (1, None)
+
+
+@needs_linux("the open files in /proc")
+@pytest.mark.parametrize("copy_file", [shutil.copy, os.link])
+def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path: Path, copy_file: Any) -> None:
     original, copy = tmp_path / "original", tmp_path / "copy"
     original.mkdir()
-    waiting = (sys.executable, "-c", "import sys; print(flush=True); sys.stdin.read()", str(original / "config.json"))
-    with subprocess.Popen(waiting, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as left:
-        assert left.stdout is not None
-        left.stdout.readline()  # the kernel shows the new command line only after the program has started
+    with (original / "log").open("ab") as log, subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=log) as left:
         noted = json.dumps({"pid": left.pid, "started": start_time(left.pid)})
         (original / "pid").write_text(noted)
-        shutil.copytree(original, copy)
+        shutil.copytree(original, copy, copy_function=copy_file)
+        (original / "log").unlink()
 
         assert not asyncio.run(terminate_leftover(copy))
         assert left.poll() is None
@@ -97,7 +119,7 @@ async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path,
     process = NodeProcess(
         "aurora-0",
         tmp_path,
-        command=(sys.executable, "-c", f"import sys; sys.exit({said!r})"),
+        arguments=(f"import sys; sys.exit({said!r})",),
         prepare=lambda: before_starts.append(process.is_stuck),
     )
     process.start()

@@ -54,7 +54,7 @@ async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log
 
 async def test_a_node_that_cannot_start_is_retried_every_fifteen_seconds(tmp_path: Path) -> None:
     prepare = Mock(side_effect=OSError("no room"))
-    process = processes.NodeProcess("aurora-0", tmp_path, command=[sys.executable], prepare=prepare)
+    process = processes.NodeProcess("aurora-0", tmp_path, arguments=(), prepare=prepare)
     process.start()
     await asyncio.sleep(40)
     prepare.reset_mock()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import sys
 import warnings
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +17,7 @@ from agentworld_cli.commands import debug
 from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.target import dev_world_dir
 from agentworld_cli.local_worlds import LocalWorld
+from tests import processes
 from tests.unit.agentworld.test_rule_guides import QUICK_START, TESTING, example
 from tests.unit.cli.test_cli import ada, background, invoke, lines, material, node
 from tests.unit.node.storage.format_v1_dirs import unpack
@@ -51,8 +51,7 @@ ESCAPES = "\x1b[2J\x9b[bold]"
 
 def run_debug(*words: object, text: str = "") -> subprocess.CompletedProcess[str]:
     """Run the command in its own process, where pytest has not replaced pdb."""
-    command = [sys.executable, "-m", "agentworld_node", "debug", *map(str, words)]
-    return subprocess.run(command, input=text, capture_output=True, text=True, check=False, timeout=120)
+    return processes.run([*processes.CLI, "debug", *words], typed=text)
 
 
 @pytest.fixture(scope="module")
