@@ -6,18 +6,15 @@ MAKEFLAGS += --no-builtin-rules --no-print-directory
 
 VENV ?= .venv
 BIN := $(VENV)/bin
-# `make test` records its passed tests here, and the later stages of `make test-all` leave them out.
-PASSED_TESTS := build/passed-tests.txt
 # The record of a `make test` that has run already. With it, `make test-all` runs only the remaining tests.
 SKIP_PASSED ?=
-# An area of the long tests, from tests/areas.py. When empty, all of them.
+# An area of the long tests, from tests/long.tsv. When empty, all of them.
 AREA ?=
-# Each target records the wall and CPU time of its tests here.
+# Each target records the outcomes and the times of its tests here.
 TIMES_DIR := build/test-times
-TIMES = $(TIMES_DIR)/$@.tsv
 # The options need "=". Otherwise pytest takes an existing file for a test path, and does not load tests/conftest.py.
-PYTEST = $(BIN)/python -m pytest --record-times=$(TIMES) $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED)) \
-  $(if $(AREA),--area=$(AREA))
+PYTEST = $(BIN)/python -m pytest $(if $(LONG),,--record-times=$(TIMES_DIR)/$@.tsv) \
+  $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
 CLUSTER_TOOL := hack/cluster/cluster
 
 # The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
@@ -35,8 +32,9 @@ QUICK ?=
 # Fuzzer limits: the number of inputs per decoder, and the total time (0 for no limit).
 COUNT ?= 100000
 SECONDS ?= 0
-# Duration and number of validators of the black-box test.
-MINUTES ?= 30
+# The time limit of `make long`, which has none by default, or the duration of a black-box test.
+MINUTES ?=
+# Number of validators of a black-box test.
 NODES ?= 4
 # Processes for the unit tests and the simulator, for example auto; one when empty.
 PROCESSES ?=
@@ -44,7 +42,8 @@ PROCESSES ?=
 ARGS ?=
 # LONG=1 runs the tests marked long, and no others.
 LONG ?=
-CHOICE = -m '$(if $(LONG),long,$(if $(QUICK),quick,not long))'
+QUICK_TESTS := quick and not slow
+CHOICE = -m '$(if $(LONG),long,$(if $(QUICK),$(QUICK_TESTS),not long))'
 
 # Without cached bytecode, every pytest process spends half a minute rewriting the assertions of the tests.
 unexport PYTHONDONTWRITEBYTECODE
@@ -63,20 +62,21 @@ demo-cluster: ## A world on Kubernetes: act, verify, change keys, replay an aler
 ##@ Check it
 .PHONY: test
 test: test-setup ## The quick tests of all parts; needs only Python
-	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed=$(PASSED_TESTS) \
-	  --record-times=$(TIMES) --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
-	@echo 'Slow tests and tests that need a cluster were left out. `make test-all` runs them too.'
+	@$(BIN)/python -m pytest -m '$(QUICK_TESTS)' --sim-seeds 1 --hypothesis-profile ci \
+	  --record-times=$(TIMES_DIR)/test.tsv --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
+	@echo 'These were the quick tests. `make test-all` runs the others too.'
 
 .PHONY: budget
-budget: ## Warn if the last `make test` was over its budget, and list the tests that should be marked slow
-	@$(BIN)/python -m tests.budget $(TIMES_DIR)/test.tsv
+budget: ## List the test directories whose last run was over its budget
+	@$(BIN)/python -m tests.budget $(TIMES_DIR)
 
 .PHONY: times
-times: ## List the most expensive test files, from the last run of each test target
-	@$(BIN)/python -m tests.times $(wildcard $(TIMES_DIR)/*.tsv)
+times: ## List the cost of each test directory and of the most expensive files, and the age of the long tests
+	@$(BIN)/python -m tests.budget --all $(TIMES_DIR)
+	@$(BIN)/python -m tests.long --dry-run
 
 CORES = $(shell getconf _NPROCESSORS_ONLN)
-RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages
+RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(TIMES_DIR)/test.tsv)) hack/stages
 # One process more than cores, because the slow unit tests spend a fifth of their time waiting.
 FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$$(($(CORES) + 1))"
 CLUSTER_STAGES = cluster e2e
@@ -105,21 +105,21 @@ test-with-cluster: ## The other stages of `make test-all`
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
 	@hack/stages cluster-build $(CLUSTER_STAGES)
 
+LONG_TESTS = $(BIN)/python -m tests.long $(if $(AREA),--area=$(AREA)) $(if $(MINUTES),--minutes=$(MINUTES))
+
 .PHONY: long
 # The fault injection on Kubernetes needs direct access to the nodes, which kind does not give.
 long: export CLUSTER_PROVIDER = local
-ifeq ($(AREA),)
+ifeq ($(AREA)$(MINUTES),)
 # A release is tested with the newest Kubernetes, which only the build from source has.
 long: export CLUSTER_BUILD = source
 endif
-long: ## The tests that `make test-all` leaves out; AREA=restore, upgrade, faults, consensus, keys, edits or rules for a part
+long: setup ## The tests that `make test-all` leaves out; MINUTES=20 for the stalest ones, AREA=keys for one area
+	@$(LONG_TESTS) --dry-run
 	@$(CLUSTER_TOOL) check
-	@$(MAKE) setup kubernetes-tools old-sqlite minio REQUIRE=1
-	@$(if $(AREA),$(BIN)/python -m tests.areas $(AREA))
-	@$(MAKE) cluster-build
-	@LONG=1 hack/stages --keep-going \
-	  --lane "unit PROCESSES=auto" "simulation PROCESSES=auto" compat chart newest-python other-engines cluster \
-	  --lane e2e --lane integration
+	@$(MAKE) kubernetes-tools old-sqlite minio cluster-build REQUIRE=1
+	@VENV=$(VENV) hack/other-engines
+	@$(LONG_TESTS)
 
 .PHONY: check
 check: setup ## Lint, types and the quick tests
@@ -228,7 +228,7 @@ newest-python: setup ## Install the project on the newest Python and run a world
 .PHONY: oldest-dependencies
 oldest-dependencies: setup kubernetes-tools ## The quick tests, with the oldest dependencies that pyproject.toml allows
 	@VENV=$(VENV) hack/oldest-dependencies .venv-oldest
-	@.venv-oldest/bin/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci $(ARGS)
+	@.venv-oldest/bin/python -m pytest -m '$(QUICK_TESTS)' --sim-seeds 1 --hypothesis-profile ci $(ARGS)
 
 .PHONY: other-engines
 other-engines: setup ## Replay a world on 64-bit ARM, which qemu emulates, and with other builds of wasmtime
@@ -237,17 +237,17 @@ other-engines: setup ## Replay a world on 64-bit ARM, which qemu emulates, and w
 
 .PHONY: blackbox
 blackbox: setup ## Run real processes under faults and check their history: MINUTES=30 SEED=1 NODES=4, ARGS='--kinds kill,split'
-	@$(BIN)/python -m tests.integration.blackbox --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
+	@$(BIN)/python -m tests.integration.blackbox --minutes $(or $(MINUTES),30) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: soak
 soak: setup ## Check that gateways do not grow: 8 processes, 5 % of packets lost, a restart every 20 s, MINUTES=30
-	@$(BIN)/python -m tests.integration.blackbox --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) \
+	@$(BIN)/python -m tests.integration.blackbox --minutes $(or $(MINUTES),30) --seed $(or $(SEED),1) --nodes $(NODES) \
 	  --gateways 4 --loss 5 --restart-every 20 --patience 60 $(ARGS)
 
 .PHONY: handover
 handover: COUNT = 50
 handover: setup ## Measure the gap between blocks when the leader is transferred, stopped (SIGTERM) and killed, COUNT=50 times each
-	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
+	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(or $(MINUTES),30) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: chart
 chart: setup kubernetes-tools ## The Helm chart and the CRDs against an API server, without a cluster

@@ -1,67 +1,114 @@
-"""Check the times that `make test` has recorded against its budget: ``python -m tests.budget FILE``.
+"""Compare the recorded times of the tests with their budgets: ``python -m tests.budget [--all] DIRECTORY``.
 
-The limits are CPU seconds on the machine of docs/develop/testing.md. A fixed workload measures how much slower this
-machine was during the tests, and the limits grow by that ratio. A slow or busy machine therefore causes no warning.
-The ratio is only an estimate, so a violation never fails the command.
-
-It warns if `make test` would take over four minutes on two cores, or if a test without a marker is far over half a
-second.
+It prints each excess, or with ``--all`` every budget and the most expensive files. A time never fails the command,
+because the speed of a machine is only an estimate.
 """
 
 from __future__ import annotations
 
+import argparse
 import statistics
-import sys
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.times import Cost, read_costs
+from tests.times import Run, read_runs
 
-TOTAL_SECONDS = 340.0
-"""With collection and waiting, this much CPU time takes under four minutes on two cores."""
-SLOW_SECONDS = 0.5
-"""The meaning of the marker ``slow``. Tests above it are listed."""
-WARNING_SECONDS = 3.0
-"""A test above it gets a warning. The margin allows for imports and compilations that the first test pays for."""
-REFERENCE_SECONDS = 0.044
-"""The result of ``times.time_workload`` on the machine for which the limits are stated."""
+QUICK_TESTS = "make test"
+BUDGETS = {
+    QUICK_TESTS: 280,
+    "tests/chart": 100,
+    "tests/cluster": 100,
+    "tests/compat": 100,
+    "tests/e2e": 100,
+    "tests/install": 100,
+    "tests/integration": 100,
+    "tests/previous_release": 100,
+    "tests/simulation": 100,
+    "tests/unit": 100,
+    "tests/unit/agentworld": 100,
+    "tests/unit/cli": 100,
+    "tests/unit/client": 100,
+    "tests/unit/control": 100,
+    "tests/unit/core": 100,
+    "tests/unit/node": 100,
+    "tests/unit/operator": 100,
+    "tests/unit/sandbox": 100,
+    "tests/unit/supervisor": 100,
+}
+"""CPU seconds on CI's slow machine. A test counts for the innermost directory, and a quick one for `make test` too."""
+WORKLOAD_SECONDS = 0.13
+"""The result of ``times.time_workload`` on that machine."""
+REPORTED_FILES = 20
 
 
-def recorded_slowdown(costs: Mapping[str, Cost]) -> float:
-    """Return how many times slower than the reference the machine was during the tests, and at least 1."""
-    samples = [cost.workload_cpu for cost in costs.values() if cost.workload_cpu]
-    # Each sample stands for the same CPU time, and the work done in that time is proportional to its reciprocal.
-    return max(1.0, statistics.harmonic_mean(samples) / REFERENCE_SECONDS) if samples else 1.0
+def read_costs(record: Path) -> dict[str, float]:
+    """Return the CPU seconds that each test of a record would take on CI's slow machine.
+
+    The rest of the stage's time, such as that of the collection and of detached processes, is spread over its tests.
+    """
+    runs = read_runs(record)
+    recorded = sum(run.cpu for run in runs.values())
+    if not recorded:
+        return {}
+    stage_file = record.with_suffix(".cpu")
+    total = float(stage_file.read_text(encoding="utf-8")) if stage_file.exists() else recorded
+    factor = total / recorded * WORKLOAD_SECONDS / average_workload(runs.values())
+    return {test_id: run.cpu * factor for test_id, run in runs.items()}
 
 
-def check(costs: Mapping[str, Cost], slowdown: float) -> tuple[list[str], list[str]]:
-    """Return the lines of a report, and the violations of the budget."""
-    total = sum(cost.cpu for cost in costs.values()) / slowdown
-    seconds = {test_id: cost.call_cpu / slowdown for test_id, cost in costs.items() if not cost.is_chosen}
-    expensive = sorted((test_id for test_id in seconds if seconds[test_id] > SLOW_SECONDS), key=seconds.get)[::-1]
-    report = [f"make test used {total:.0f} of {TOTAL_SECONDS:.0f} CPU seconds, after division by {slowdown:.2f}"]
-    if expensive:
-        report.append(f"over {SLOW_SECONDS} s, and marked neither slow nor quick:")
-        report += [f"{seconds[test_id]:6.1f}  {test_id}" for test_id in expensive]
-    violations = [
-        f"{test_id} is too expensive; mark it slow, or quick if it is the only test of its feature"
-        for test_id in expensive
-        if seconds[test_id] > WARNING_SECONDS
+def average_workload(runs: Iterable[Run]) -> float:
+    # Each sample stands for the same time, and the work done in that time is proportional to its reciprocal.
+    return statistics.harmonic_mean([run.workload_cpu for run in runs if run.workload_cpu])
+
+
+def directory_of(file: str) -> str:
+    """Return the innermost directory that has a budget, or else the file's own."""
+    parents = [parent.as_posix() for parent in Path(file).parents]
+    return next((parent for parent in parents if parent in BUDGETS), parents[0])
+
+
+def sum_files(records: Iterable[Path]) -> Counter[str]:
+    """Return the cost of each test file. A test that several records have counts once, with its latest run."""
+    costs: dict[str, float] = {}
+    for record in sorted(records, key=lambda path: path.stat().st_mtime):
+        costs |= read_costs(record)
+    files: Counter[str] = Counter()
+    for test_id, seconds in costs.items():
+        files[test_id.partition("::")[0]] += seconds
+    return files
+
+
+def sum_directories(files: Mapping[str, float]) -> Counter[str]:
+    directories: Counter[str] = Counter()
+    for file, seconds in files.items():
+        directories[directory_of(file)] += seconds
+    return directories
+
+
+def report(directory: Path, *, is_complete: bool) -> list[str]:
+    files = sum_files(directory.glob("*.tsv"))
+    used = sum_directories(files)
+    if (quick_record := directory / "test.tsv").exists():
+        used[QUICK_TESTS] = sum(read_costs(quick_record).values())
+    rows = [(name, seconds, BUDGETS.get(name, 0)) for name, seconds in sorted(used.items())]
+    if is_complete:
+        return [
+            f"{'CPU s':>7} {'budget':>7}  on CI's slow machine",
+            *(f"{seconds:7.0f} {budget:7}  {name}" for name, seconds, budget in rows),
+            *(f"{seconds:7.0f} {'':7}  {file}" for file, seconds in files.most_common(REPORTED_FILES)),
+        ]
+    return [
+        f"OVER BUDGET: {name} takes {seconds:.0f} of {budget} CPU seconds; `make times` lists the most expensive files"
+        for name, seconds, budget in rows
+        if seconds > budget
     ]
-    if total > TOTAL_SECONDS:
-        violations.append(f"{report[0]}; mark its most expensive tests slow")
-    return report, violations
-
-
-def main(path: Path) -> None:
-    if not path.is_file():
-        sys.exit(f"{path} does not exist; `make test` writes it")
-    costs = read_costs(path)
-    report, violations = check(costs, recorded_slowdown(costs))
-    print("\n".join(report), flush=True)
-    for violation in violations:
-        print(f"warning: {violation}", file=sys.stderr)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--all", action="store_true")
+    parser.add_argument("directory", type=Path)
+    arguments = parser.parse_args()
+    for line in report(arguments.directory, is_complete=arguments.all):
+        print(line)

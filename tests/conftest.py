@@ -19,10 +19,10 @@ import pytest
 from agentworld_client.access.credentials import set_endpoint_finder
 
 pytest_plugins = [
-    "tests.areas",
+    "tests.times",  # first, because the next two import it
+    "tests.long",
     "tests.passed_tests",
     "tests.text_snapshots",
-    "tests.times",
 ]
 
 TESTS = Path(__file__).parent

@@ -28,16 +28,18 @@ from .settings import API_PORT_FOR_NODES, BUSYBOX_IMAGE, MAX_NODES, PAUSE_IMAGE,
 FORWARDER = "forwarder"
 POLICY_CONTROLLER = "network-policies"
 DEVICES = Path("/sys/class/net")
-# The script that runs as a node's PID 1. Its arguments are the host name and the node's directory.
+# The script that runs as a node's PID 1. Its arguments are the host name and the node's directory. Before it exits, it
+# kills and reaps the other processes of its PID namespace. The kernel would kill them too, but discard their CPU time.
 _INIT_SCRIPT = """
 set -e
+test $$ = 1
 hostname "$1"
 mount --make-rshared /
 mount -t tmpfs -o mode=755 run /run
 mount --bind "$2/var" /var
 mkdir -p /var/lib /var/log /var/tmp /run/lock
 touch /run/node-is-up
-trap 'exit 0' TERM INT
+trap 'kill -KILL -1; while kill -0 -1 2>/dev/null; do sleep 0.02; done; exit 0' TERM INT
 while :; do sleep 3600 & wait $!; done
 """
 
@@ -146,7 +148,7 @@ class Node:
     def remove(self) -> None:
         """Kill the node's processes, and remove its veth pair and cgroups. The contents of its /var are kept."""
         processes = self.machine.processes
-        processes.stop([self.name], seconds=0)
+        processes.stop([self.name], seconds=5)
         components = [name for name in processes.names() if name.startswith(f"{self.name}-")]
         processes.stop(components, seconds=5)
         remove_device(self.machine.addresses.veth(self.number))
