@@ -7,6 +7,7 @@ import contextlib
 import functools
 import itertools
 import json
+import os
 import signal
 import sys
 import threading
@@ -16,16 +17,18 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from agentworld_node.network.interface import Limits, Network, Peer, PeerUnavailable
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_supervisor.ports import free_port
-from tests import processes, waiting
+from tests import waiting
 from tests.integration.network.libp2p_only import Libp2pOnlyNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 
+ROOT = Path(__file__).parents[3]
 TOPIC = "aw.w.action"
 PATIENCE = 120.0
 ECHO = "/aw/rr/1.0.0/echo"
@@ -38,6 +41,24 @@ eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 
 def fresh_seed() -> bytes:
     return next(_seeds).to_bytes(4, "big") * 8
+
+
+def on(*kinds: str) -> pytest.MarkDecorator:
+    """Run a test once for each of these kinds of the fixture ``nets``."""
+    return pytest.mark.parametrize("nets", kinds, indirect=True)
+
+
+def listen(network: Network, topic: str = TOPIC) -> list[tuple[str, bytes]]:
+    """Subscribe to a topic, and return the list that collects the author and the payload of each message."""
+    got: list[tuple[str, bytes]] = []
+    network.subscribe(topic, lambda author, payload: got.append((author, payload)))
+    return got
+
+
+def listen_to_payloads(network: Network) -> list[bytes]:
+    got: list[bytes] = []
+    network.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    return got
 
 
 async def publish_until(network: Network, payload: bytes, condition: Callable[[], bool], *, topic: str = TOPIC) -> None:
@@ -104,11 +125,16 @@ class Group:
         for network in networks:
             network.set_peers([self.peer(other) for other in networks])
 
-    async def mesh(self, count: int, *, limits: Limits | None = None) -> list[AnyNetwork]:
-        """Start `count` networks, and wait until they are fully connected."""
+    async def start(self, count: int, *, limits: Limits | None = None) -> list[AnyNetwork]:
+        """Start `count` networks that have no peers yet."""
         networks = [self.make(limits=limits) for _ in range(count)]
         for network in networks:
             await network.start()
+        return networks
+
+    async def mesh(self, count: int, *, limits: Limits | None = None) -> list[AnyNetwork]:
+        """Start `count` networks, and wait until they are fully connected."""
+        networks = await self.start(count, limits=limits)
         self.introduce(*networks)
 
         def is_settled(network: AnyNetwork) -> bool:
@@ -199,13 +225,14 @@ class NodeProcess:
         return Peer(self.peer_id, (f"127.0.0.1:{self.port}",))
 
     async def start(self, peers: Sequence[Peer]) -> None:
-        self._process = await processes.create_subprocess_exec(
+        self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             *("-m", "tests.integration.network.node_process", self.kind),
             self.seed.hex(),
             str(self.port),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
+            env=os.environ | {"PYTHONPATH": f"{ROOT / 'node'}:{ROOT}"},
         )
         self._reader = asyncio.create_task(self._read())
         await self.ask("peers", peers=[[peer.peer_id, list(peer.addresses)] for peer in peers])
