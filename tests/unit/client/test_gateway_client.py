@@ -362,8 +362,10 @@ class TestEvents:
             assert next(text for text in caplog.messages if skipped.url in text) == text_snapshot
 
     async def test_conflicting_block_at_a_known_height_is_an_error(self, text_snapshot: SnapshotAssertion) -> None:
-        answers = hashed(3), hashed(3, 4, block_hash="other")
-        async with scripted(*answers, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
+        async def other_history(request: web.Request) -> web.Response:
+            return hashed(*range(int(request.query["from"]), 5), block_hash="other")
+
+        async with scripted(hashed(3), other_history, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
             with pytest.raises(WrongWorld) as caught:
                 await heights(client, 4, start=3)
             assert str(caught.value) == text_snapshot
