@@ -8,7 +8,6 @@ import json
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import obstore
@@ -511,21 +510,34 @@ async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWo
 
 @pytest.mark.slow
 async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
-    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
+    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, asked = unpruned.validator.node, dict[range, int]()
+    monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
+    write_key(tmp_path)
+    world = PruningWorld(alone, store)
+    world.configure(prune=False)
+    node = (await world.start("v0")).node
+    await world.grow(10)
+    entries = {height: layout.snapshot_entry_name(node.ledger.genesis_hash, height) for height in (3, 6, 9)}
+    await eventually(lambda: node.bucket.is_complete and entries[9] in world.objects(), what="the last snapshot")
+    # The bucket lacks the old snapshots, as if the node had computed them after it uploaded their blocks.
+    old_parts = [entries[3], entries[6], *(str(world.bundles[height - 1].block.snapshot_ref) for height in (3, 6))]
+    store.delete([name for name in world.objects() if any(part in name for part in old_parts)])
+    snapshots_at_pruning, prune_through = dict[int, list[int]](), node.ledger.retention.prune_through
 
-    async def upload_due(heights: range) -> None:
-        asked.setdefault(heights, node.ledger.first_height)
+    async def look_and_prune(last: int) -> None:
+        snapshots_at_pruning[last] = [height for height, entry in entries.items() if entry in world.objects()]
+        await prune_through(last)
 
-    monkeypatch.setattr(pruning, "SnapshotUploader", lambda **_: SimpleNamespace(upload_due=upload_due))
+    monkeypatch.setattr(node.ledger.retention, "prune_through", look_and_prune)
     with monkeypatch.context() as patch:
         patch.setattr(type(node.ledger.kept), "is_building", True)
-        unpruned.configure(prune=True)
+        world.configure(prune=True)
         await eventually(lambda: node.pruner.is_intact, what="the first check")
         assert node.pruner._next_page() is None
-    await eventually(lambda: node.ledger.first_height == 9, what="two pruned pages")
-    assert asked == {range(1, 5): 1, range(5, 9): 5}
+    await world.pruned_through(8)
+    assert snapshots_at_pruning == {4: [3, 9], 8: [3, 6, 9]}
+    assert await starts(world.validator, 5, 8) == [3, 6]
 
 
 @pytest.mark.slow
