@@ -77,22 +77,20 @@ times: ## List the cost of each test directory and of the most expensive files, 
 
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(TIMES_DIR)/test.tsv)) hack/stages
-# One process more than cores, because the slow unit tests spend a fifth of their time waiting.
-FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$$(($(CORES) + 1))"
-CLUSTER_STAGES = cluster e2e
-# The tests of real processes often wait. Three lanes of about the same length keep two cores busy.
-LANE_PROCESSES = PROCESSES=$$((($(CORES) + 1) / 2))
-OTHER_LANES = --lane process-tests compat \
-  --lane "previous-release $(LANE_PROCESSES)" chart other-engines newest-python \
-    "simulation $(LANE_PROCESSES) SEEDS=$(SEEDS)"
+FIRST_STAGES = static $(if $(SKIP_PASSED),,test)
+CLUSTER_STAGES = cluster-images cluster e2e
+# The tests of real processes often wait. The lanes start together, so that the others can use the cores meanwhile.
+HALF_CORES = $$((($(CORES) + 1) / 2))
+OTHER_LANES = --lane process-tests \
+  --lane "previous-release PROCESSES=$(HALF_CORES)" compat chart other-engines newest-python \
+  --lane "unit PROCESSES=$(CORES)" "simulation PROCESSES=$(CORES) SEEDS=$(SEEDS)"
 test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
 test-all: ## Lint, types and all tests except the long ones; needs root, Go and micromamba, or Docker and kind
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) --early "cluster-build images" $(FIRST_STAGES) "cluster-build images" \
-	  --lane $(CLUSTER_STAGES) browser-tests $(OTHER_LANES)
+	@$(RUN_STAGES) $(FIRST_STAGES) --lane $(CLUSTER_STAGES) browser-tests $(OTHER_LANES)
 
 .PHONY: test-without-cluster
 test-without-cluster: ## The stages of `make test-all` that need no cluster
@@ -103,7 +101,7 @@ test-without-cluster: ## The stages of `make test-all` that need no cluster
 test-with-cluster: ## The other stages of `make test-all`
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@hack/stages cluster-build $(CLUSTER_STAGES)
+	@hack/stages $(CLUSTER_STAGES)
 
 LONG_TESTS = $(BIN)/python -m tests.long $(if $(AREA),--area=$(AREA)) $(if $(MINUTES),--minutes=$(MINUTES))
 
@@ -281,6 +279,11 @@ cluster-down: ## Stop the local Kubernetes and clean up after it
 .PHONY: images
 images: ## Build the images of the node and the operator
 	@$(CLUSTER_TOOL) image node operator
+
+# The builds download much, so they get a second attempt. A test never does.
+.PHONY: cluster-images
+cluster-images:
+	@$(MAKE) cluster-build images || $(MAKE) cluster-build images
 
 .PHONY: release
 release: setup cluster-build ## Build all release artifacts in dist/VERSION: packages, images, chart, checksums

@@ -39,7 +39,7 @@ def test_a_failed_stage_fails_the_run_and_hides_no_later_one(tmp_path, stages):
 
 
 def test_lanes_run_at_the_same_time_and_an_excess_heads_the_summary(tmp_path):
-    result = run_stages(tmp_path, "--early", "last", "last", "--lane", "left", "good", "--lane", "right", "detached")
+    result = run_stages(tmp_path, "last", "--lane", "left", "good", "--lane", "right", "detached")
     assert result.returncode == 0
     assert "\nOVER BUDGET\nstage " in result.stdout
     cpu_seconds = dict(re.findall(r"^(\w+) +ok +\d+ +([\d.]+)", result.stdout, re.MULTILINE))
