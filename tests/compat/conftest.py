@@ -1,4 +1,7 @@
-"""The data that releases have stored. The tests of this directory open it with the current code."""
+"""The data that releases have stored. The tests of this directory open it with the current code.
+
+``make-release`` records a release. Commit 9143ebe9 has the scripts that have recorded the data up to 0.6.0.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -30,7 +34,14 @@ RELEASE_6 = Path(__file__).parent / "release-6"
 """The files of commit bb75b01a, version 0.5.0, which added protocol version 7, owners and sparse snapshots."""
 RELEASE_7 = Path(__file__).parent / "release-7"
 """The files of commit 5276d2dc, version 0.6.0, which added the index of events and rows, and Secrets of patches."""
-RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7)
+RELEASE_8 = Path(__file__).parent / "release-8"
+"""The files of commit 9143ebe9, version 0.7.0, which added protocol version 8 and generated credentials by default."""
+RELEASES = (RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8)
+
+
+def since(oldest: Path) -> list[Any]:
+    """Return a test parameter for each release from this one on."""
+    return [pytest.param(directory, id=directory.name) for directory in RELEASES[RELEASES.index(oldest) :]]
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The buckets that releases wrote are verified and restored, also after the current code has added segments.
 
-``make-bucket`` has recorded them. The first release had no backup.
+The first release had no backup.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import pytest
 
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7
+from tests.compat.conftest import RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, since
 from tests.integration.buckets import SECRET, object_store, serving, skip_takeover_wait, write_manifests
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, verify
 
@@ -59,13 +59,9 @@ async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording
 @pytest.mark.parametrize(
     "recording",
     [
-        *(pytest.param(older, marks=pytest.mark.long) for older in (RELEASE_2, RELEASE_3)),
-        RELEASE_4,
-        RELEASE_5,
-        RELEASE_6,
-        RELEASE_7,
+        *(pytest.param(older, id=older.name, marks=pytest.mark.long) for older in (RELEASE_2, RELEASE_3)),
+        *since(RELEASE_4),
     ],
-    ids=lambda directory: directory.name,
 )
 async def test_bucket_is_restored_and_continued_with_segments(recording: Path, tmp_path: Path) -> None:
     extract(recording / "bucket.tar.xz", tmp_path)
@@ -86,7 +82,7 @@ async def test_bucket_is_restored_and_continued_with_segments(recording: Path, t
     with serving(tmp_path, port):
         async with LocalWorld(tmp_path, resource("World", "aurora", **spec), SECRET) as local:
             assert head_of(await restore("world")) == head_of(last)
-            version = 7 if recording in (RELEASE_6, RELEASE_7) else 6
+            version = {RELEASE_6: 7, RELEASE_7: 7, RELEASE_8: 8}.get(recording, 6)
             local.write(resource("World", "aurora", **spec, governance={"rules": version}), SECRET)
             await skip_takeover_wait(local.data, last["genesis_hash"], port=port)
             await local.up()

@@ -39,8 +39,10 @@ from tests.compat.conftest import (
     RELEASE_5,
     RELEASE_6,
     RELEASE_7,
+    RELEASE_8,
     RELEASES,
     ReleasedWorld,
+    since,
     started,
 )
 from tests.unit.cli.test_cli import invoke
@@ -54,6 +56,7 @@ STATE_ROOTS = {
     RELEASE_5: "108483a082d8ece8909a91f73f0c45cac6cfcea7f4aa0b690ee9ad40673b77ae",
     RELEASE_6: "c569cc2923a0c1de610596081b9a3deab33ac0e1450ad01f09355e04ced13b55",
     RELEASE_7: "3aa1a52afa94c05270388649599204ea00f05aece80f0d8c56157dadacea0344",
+    RELEASE_8: "e77e9bceff7da4d7f12f4a2ae3b5038e576f94e2a0296571832c70f3949208aa",
 }
 """The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
@@ -105,8 +108,10 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
         (RELEASE_6 / "rules.tar.xz", "301ea5de9056152a9ce153eb6c3800e0ec231a847578cf5a08a98547b5409bde"),
         (RELEASE_7 / "denied.tar", "4d183f4f995eefdd991468d4562dfbf58b754503c848dd82b45c8b336fbfee66"),
         (RELEASE_7 / "rules.tar.xz", "30e64a7f326c022d6f8b96dd0606511869021810ba30d1bb86c2b704d6ce3e3a"),
+        (RELEASE_8 / "denied.tar", "e4e71466fd481974fb1af36ce33bbf1b07c970e3326a77a185cf35893df15d2f"),
+        (RELEASE_8 / "rules.tar.xz", "14aa355a85acaa63342b9067c11b39570059db6c586e48c245da96aca523159e"),
     ],
-    ids=[f"release-{number}-{kind}" for number in range(2, 8) for kind in ("webassembly", "python")],
+    ids=[f"release-{number}-{kind}" for number in range(2, 9) for kind in ("webassembly", "python")],
 )
 async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     archive: Path, state_root: str, tmp_path: Path
@@ -121,7 +126,7 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
     source.close()
 
 
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", since(RELEASE_5))
 async def test_released_archive_is_read_through_its_index(
     recording: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -160,7 +165,7 @@ async def test_restarted_world_serves_its_history_and_continues_it(release: Path
     assert report.height == height > 10
 
 
-async def test_restarted_world_needs_its_new_token(relic: ReleasedWorld) -> None:
+async def test_restarted_world_needs_a_token(relic: ReleasedWorld) -> None:
     async with GatewayClient(relic.gateway, credentials=Credentials()) as stranger:
         with pytest.raises(GatewayError, match="token"):
             await stranger.block(10)

@@ -12,7 +12,7 @@ import pytest
 
 from agentworld.experiments import batch_run
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7
+from tests.compat.conftest import RELEASE_4, since
 from tests.readme import ROOT
 
 
@@ -26,9 +26,7 @@ def results(recording: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     sys.modules.pop("kept_model", None)
 
 
-@pytest.mark.parametrize(
-    "recording", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7], ids=["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
-)
+@pytest.mark.parametrize("recording", since(RELEASE_4))
 def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None:
     stocks = [row["stock"] for row in json.loads(Path("rows.json").read_text())]
     batch_run(lambda seed: {"stock": 99}, {}, results=results)
@@ -39,25 +37,16 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("recording", "messages"),
-    [
-        (
-            RELEASE_4,
-            [
-                "keeping 4 from agent-world 0.3.0 unused, because their validity",
-                "to read their rows, see docs/reference/sweeps.md#files",
-            ],
-        ),
-        (RELEASE_5, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
-        (RELEASE_6, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
-        (RELEASE_7, ["reused 0 of 4 runs", "reused 4 of 4 runs"]),
-    ],
-    ids=["0.3.0", "0.4.0", "0.5.0", "0.6.0"],
-)
+@pytest.mark.parametrize("recording", since(RELEASE_4))
 def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(
-    results: Path, messages: list[str], capsys: pytest.CaptureFixture
+    recording: Path, results: Path, capsys: pytest.CaptureFixture
 ) -> None:
+    messages = ["reused 0 of 4 runs", "reused 4 of 4 runs"]
+    if recording == RELEASE_4:
+        messages = [
+            "keeping 4 from agent-world 0.3.0 unused, because their validity",
+            "to read their rows, see docs/reference/sweeps.md#files",
+        ]
     kept = {path: path.read_bytes() for path in results.glob("*.run")}
     season = importlib.import_module("kept_model").season
 

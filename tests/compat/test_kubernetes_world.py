@@ -1,12 +1,13 @@
 """A World of the operator of 0.6.0 keeps its keys, manifests and patches, in its cluster and through its key backup.
 
-``make-kubernetes-world`` has recorded it. Its generated Validator and MembershipKey ``harbor-0`` are patched. The key
-``harbor-1-signing`` has a manifest, and has revoked its first generation.
+Its generated Validator and MembershipKey ``harbor-0`` are patched. The key ``harbor-1-signing`` has a manifest, and has
+revoked its first generation. The Worlds from 0.7.0 on also keep their generated credentials and their pods.
 """
 
 from __future__ import annotations
 
 import base64
+import copy
 import json
 import logging
 from collections.abc import Iterator
@@ -24,13 +25,14 @@ from agentworld_operator.plan.files import read_genesis
 from agentworld_supervisor.ports import free_port
 from agentworld_supervisor.world_dir import WorldDir
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_7, started
+from tests.compat.conftest import RELEASE_7, RELEASE_8, since, started
 from tests.compat.test_api_server import contains
 from tests.compat.test_buckets import head_of
 from tests.integration.buckets import SECRET, serving
 from tests.integration.worlds import run_cli, verify
 from tests.unit.operator.buckets import put_secret
 from tests.unit.operator.harness import Harness
+from tests.unit.operator.test_access import accepting, entry
 
 Object = dict[str, Any]
 PATCHES = {
@@ -104,8 +106,8 @@ def check_cluster(harness: Harness, recording: Recording) -> None:
     assert harness.condition("World", "harbor", "Ready") == ("True", "AsExpected"), harness.world["conditions"]
     assert (harness.world["genesisHash"], harness.world["revokedKeys"]) == (recording.last["genesis_hash"], 1)
     assert harness.nodes.submitted == [], "the membership must not change"
-    for name, entry in PRIVATE_ENTRIES.items():
-        assert base64.b64decode(kube.read("Secret", name)["data"][entry]) == recording.secret(name), name
+    for name, key in PRIVATE_ENTRIES.items():
+        assert base64.b64decode(kube.read("Secret", name)["data"][key]) == recording.secret(name), name
     for kind, patch in PATCHES.items():
         assert contains(kube.read(kind, "harbor-0")["spec"], patch)
     declared = ("MembershipKey", "harbor-1-signing")
@@ -127,6 +129,30 @@ async def test_the_operator_continues_with_the_stored_objects(
     await harness.settle()
     check_cluster(harness, recording)
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+@pytest.mark.parametrize(("world", "token"), [("default", "default"), ("exposed", "team")])
+@pytest.mark.parametrize("release", since(RELEASE_8))
+async def test_the_operator_keeps_the_generated_credentials_and_the_pods(
+    release: Path, world: str, token: str, tmp_path: Path
+) -> None:
+    extract(release / "objects.tar.xz", tmp_path)
+    stored, harness = json.loads((tmp_path / "objects.json").read_text())[world], Harness()
+    objects = {(obj["kind"], "default", obj["metadata"]["name"]): obj for obj in stored["items"]}
+    # The fake API server numbers its objects, and a new one must not get the uid of a stored one.
+    harness.kube.version = harness.kube._uid = max(int(obj["metadata"]["resourceVersion"]) for obj in objects.values())
+    harness.kube.objects.update(copy.deepcopy(objects))
+    harness.now_ms = stored["now_ms"]
+    await harness.settle()
+
+    assert harness.world["phase"] == "Ready", harness.world["conditions"]
+    assert harness.condition("World", "aurora", "AccessApplied") == ("True", "AsExpected")
+    assert accepting(harness, entry(harness, f"aurora-token-{token}")) == sorted(harness.nodes.nodes)
+    for (kind, _, name), before in objects.items():
+        if kind == "Secret" or name == "aurora-gateway-ca":
+            assert harness.kube.read(kind, name).get("data") == before.get("data"), name
+        elif kind in ("Pod", "PersistentVolumeClaim"):
+            assert harness.kube.read(kind, name)["metadata"]["uid"] == before["metadata"]["uid"], name
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ import yaml
 from agentworld_control.modules.build import BuiltModule, decode_build_output
 from agentworld_core.world.modules import provenance
 from agentworld_supervisor.module_build import build_source
-from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7
+from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, RELEASES
 from tests.counter import CODE
 
 pytestmark = pytest.mark.slow
@@ -52,8 +52,9 @@ class Released:
         (RELEASE_5 / "tickets.tar.xz", "pond", "0.4.0", False),
         (RELEASE_6 / "tickets.tar.xz", "pond", "0.5.0", False),
         (RELEASE_7 / "tickets.tar.xz", "pond", "0.6.0", False),
+        (RELEASE_8 / "tickets.tar.xz", "pond", "0.7.0", False),
     ],
-    ids=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"],
+    ids=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"],
 )
 def test_a_released_build_names_its_release_and_its_source(
     archive: Path, module_id: str, release: str, lacks_fixes: bool
@@ -66,7 +67,7 @@ def test_a_released_build_names_its_release_and_its_source(
 
 def test_releases_that_share_an_interpreter_build_identical_modules() -> None:
     """Otherwise ``builtBy`` could not tell whether a module has a fix. A changed rule API needs a new interpreter."""
-    released = Released.read(RELEASE_7 / "tickets.tar.xz", "pond")
+    released = Released.read(RELEASES[-1] / "tickets.tar.xz", "pond")
     rebuilt = released.rebuild()
     assert (rebuilt.code == released.module.code) == (rebuilt.built_by == released.module.built_by)
 

@@ -1,7 +1,7 @@
 """The studies that releases recorded can still be repeated and resumed.
 
 The record of 0.3.0 has three rounds of examples/models/study.py, including every kind of failed turn that it noted.
-``make-studies`` has recorded the later ones. The discussion of 0.4.0 has more news than that release showed in a turn,
+``make-release`` has recorded the later ones. The discussion of 0.4.0 has more news than that release showed in a turn,
 and its archive includes the script that recorded it.
 """
 
@@ -15,7 +15,7 @@ import pytest
 
 from agentworld.studies import StudyDiffers, StudyStopped
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_5, RELEASE_6, RELEASE_7
+from tests.compat.conftest import RELEASE_5, RELEASE_8, since
 from tests.readme import ROOT
 
 
@@ -34,11 +34,13 @@ def test_a_released_study_reruns_to_its_state_root_unless_an_answer_was_edited(t
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", since(RELEASE_5))
 def test_released_studies_rerun_and_resume_without_asking_again(recording, tmp_path):
     extract(recording / "studies.tar.xz", tmp_path)
     script = runpy.run_path(str(tmp_path / "dice_study.py"))
     study, state_root = script["study"], (tmp_path / "state-root").read_text()
+    if recording == RELEASE_8:
+        assert "changed_messages" in (tmp_path / "interrupted/answers.log").read_text(), "format 3 stores repeats once"
     assert study.rerun(tmp_path / "finished").world.state_root == state_root
     finished = study.run(tmp_path / "finished", model := script["Model"]())
     assert (finished.world.state_root, model.requests) == (state_root, 0)

@@ -1,6 +1,6 @@
 """A world from 0.5.0 on keeps its raised fuel limit, its dead letters, and the backup that it has taken over.
 
-``make-recovered-world`` has recorded it. Its bucket has two owners, a refused drill, and only some of the snapshots.
+Its bucket has two owners, a refused drill, and only some of the snapshots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The index of events and rows in a data directory of 0.6.0 is used as it is, and answers like a scan."""
+"""The index of events and rows in a data directory from 0.6.0 on is used as it is, and answers like a scan."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from agentworld_client.query.search_keys import search_keys
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.offline import DataDirSource
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_7, started
+from tests.compat.conftest import RELEASE_7, since, started
 from tests.history_questions import ask_random_questions, read_everything
 
 NAMES = {
@@ -23,9 +23,9 @@ NAMES = {
 }
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> Path:
-    extract(RELEASE_7 / "tickets.tar.xz", tmp_path)
+@pytest.fixture(params=since(RELEASE_7))
+def world(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    extract(request.param / "tickets.tar.xz", tmp_path)
     return tmp_path / "world"
 
 

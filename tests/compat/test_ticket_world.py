@@ -1,4 +1,4 @@
-"""The worlds from 0.3.0 on keep their floats, agent keys, bans, tickets and backup under the current code."""
+"""The worlds from 0.3.0 on keep their values, agent keys, bans, tickets and backup under the current code."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from agentworld_node.maintenance.check import check
 from agentworld_sandbox import WasmSandbox
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, run_command, started
+from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, run_command, since, started
 from tests.integration.buckets import SECRET, serving
 
-PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7}
+PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7, RELEASE_8: 8}
 
 
 @pytest.fixture(params=PROTOCOL_VERSIONS, ids=lambda directory: directory.name)
@@ -45,6 +45,14 @@ def unpacked(recording: Path, tmp_path: Path) -> Path:
 
 def read_keys(world: Path) -> list[bytes]:
     return [keys.load(world / f"keys/{name}/g1.pem").public_key for name in ("pond-0", "pond-governance")]
+
+
+async def check_tuples_order_and_clock(team: GatewayClient, recorded_height: int) -> None:
+    boats = (await team.module_state("pond"))["boats"]
+    assert [(name, type(entry)) for name, entry in boats.items()] == [("zeelandia", tuple), ("ark", tuple)]
+    assert repr((await team.rows("pond", "berths"))["ark"]) == "{'position': (3, 4), 'by': 'bob'}"
+    batches = [bundle.batch for bundle in await team.blocks(1, limit=recorded_height)]
+    assert max(batch.stopped_ms for batch in batches) >= 15_000, "the recording must have an outage"
 
 
 @pytest.mark.quick
@@ -96,6 +104,8 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(
                 stock /= 2
                 catches[name] += stock
             assert await team.rows("pond", "catches") == catches
+            if PROTOCOL_VERSIONS[recording] >= 8:
+                await check_tuples_order_and_clock(team, recorded["height"])
 
 
 @pytest.mark.slow
@@ -117,7 +127,7 @@ def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any],
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("recording", [RELEASE_5, RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("recording", since(RELEASE_5))
 async def test_pruned_blocks_are_served_from_the_bucket(recorded: dict[str, Any], unpacked: Path) -> None:
     port, world, manifest = free_port(), unpacked / "world", unpacked / "manifests/pruning.yaml"
     data = world / "nodes/pond-0/data"

@@ -1,7 +1,6 @@
 """Recorded actions and beats run again, with the deployed rules or with edited ones."""
 
 import lzma
-import re
 import subprocess
 import sys
 from dataclasses import replace
@@ -196,12 +195,9 @@ async def rerun_all(place, files=()):
 
 @pytest.mark.parametrize("release", [pytest.param(n, marks=pytest.mark.long) for n in (2, 3)] + [4])
 def test_a_script_that_an_older_release_built_is_recognized(release, tmp_path):
-    maker = (COMPAT / "make-rules-archive").read_text()
-    script = tmp_path / re.search(r"\w+\.py", maker)[0]
-    script.write_text(maker.split('RULES = """')[1].split('"""')[0])
     archive = tmp_path / "rules.tar"
     archive.write_bytes(lzma.decompress((COMPAT / f"release-{release}/rules.tar.xz").read_bytes()))
-    runs = run_to_completion(rerun_all(archive, script))
+    runs = run_to_completion(rerun_all(archive, COMPAT / "jobs.py"))
     assert {(run.same, run.files[0].status) for run in runs} == {(True, "deployed")}
 
 
