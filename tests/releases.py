@@ -9,6 +9,10 @@ import pytest
 
 from tests.archives import extract
 
+PREVIOUS_RELEASE = "9143ebe9"
+"""The commit of 0.7.0."""
+PREVIOUS_PROTOCOL_VERSION = 8
+
 
 def extract_release(commit: str, directory: Path, *paths: str) -> None:
     """Extract the files of a commit, or only these paths. Skip the test if the history lacks that commit."""

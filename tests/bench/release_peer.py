@@ -33,7 +33,7 @@ PARAMETERS = Parameters(
 def prepare_release(commit: str = COMMIT) -> list[Path]:
     """Unpack a release, unless that is done already. Return the directories to import it from."""
     code = [_unpack(commit) / "node"]
-    program = "from agentworld_core import native; assert native.library is None; print(native.__file__, end='')"
+    program = "import agentworld_core; print(agentworld_core.__file__, end='')"
     file = subprocess.check_output([sys.executable, "-c", program], env=build_environment(code), text=True, timeout=60)
     if not Path(file).is_relative_to(code[0]):
         raise RuntimeError(f"the release would import {file}; delete {code[0].parent}, and run this again")

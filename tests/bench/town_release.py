@@ -1,4 +1,4 @@
-"""The town against that of release 0.6.0: four validators under two loads, and the replay of a history."""
+"""The town against that of the previous release: four validators under two loads, and the replay of a history."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ from tests.bench.report import Result
 from tests.bench.rounds import alternate, compare_cpu_time, compare_latency, compare_rates
 from tests.bench.validators import Validators
 from tests.bench.workloads import PLAIN_AGENTS, TOWN_SETUP, plain_actions
+from tests.releases import PREVIOUS_PROTOCOL_VERSION, PREVIOUS_RELEASE
 
-OURS, RELEASE, COMMIT, RELEASE_PROTOCOL = "this version", "agent-world 0.6.0 without its extension", "5276d2dc", 7
+OURS, RELEASE = "this version", "agent-world 0.7.0"
+GOAL = 0.9
+"""A ratio below this one is a regression, and not the noise of the measurement."""
 
 
 def measure_town(work_dir: Path, quick: bool) -> list[Result]:
@@ -47,7 +50,10 @@ class Comparison:
         self._nodes = f"{VALIDATORS} validators on Python {version}"
         self._sides: dict[str, dict[str, Any]] = {
             OURS: {"code": (), "parameters": NEW_WORLD},
-            RELEASE: {"code": prepare_release(COMMIT), "parameters": replace(NEW_WORLD, rules=RELEASE_PROTOCOL)},
+            RELEASE: {
+                "code": prepare_release(PREVIOUS_RELEASE),
+                "parameters": replace(NEW_WORLD, rules=PREVIOUS_PROTOCOL_VERSION),
+            },
         }
 
     def compare_town(self) -> list[Result]:
@@ -68,10 +74,10 @@ class Comparison:
         shared, sides = {"id": "town", "peer": RELEASE}, (runs[OURS], runs[RELEASE])
         tuned = f"a tuned {PEER} that runs no rules"
         return [
-            compare_rates(*sides, case=f"{case}: highest rate", goal=2.0, **shared),
+            compare_rates(*sides, case=f"{case}: highest rate", goal=GOAL, **shared),
             compare_rates(runs[OURS], runs[PEER], id="town", case=f"{case}: highest rate", peer=tuned, headline=True),
             compare_cpu_time(*sides, case=f"{case}: CPU time per action", **shared),
-            compare_latency(*quiet, case=f"{case}: p50 latency at {QUIET_RATE} actions/s", goal=1.0, **shared),
+            compare_latency(*quiet, case=f"{case}: p50 latency at {QUIET_RATE} actions/s", goal=GOAL, **shared),
             Result(case=f"{case}: memory of all", ours=ours, theirs=theirs, unit="MiB", **shared),
         ]
 
@@ -81,7 +87,7 @@ class Comparison:
             worlds = self._start_towns(stack, "mixed", validators=VALIDATORS, population=self._population, mixed=True)
             sides = self._alternate(worlds, lambda world: world.load(self._population))
         case = f"Town with a mixed load, {self._nodes}: highest rate"
-        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=2.0)]
+        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=GOAL)]
 
     def compare_built_in(self) -> list[Result]:
         """A world without rules gets moves over 1,000 WebSockets."""
@@ -96,7 +102,7 @@ class Comparison:
             in_flight = connections // VALIDATORS
             sides = self._alternate(worlds, lambda world: world.load(count, in_flight=in_flight, socket=True))
         case = f"The built-in action, {self._nodes}: highest rate"
-        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=1.3)]
+        return [compare_rates(*sides, id="town", case=case, peer=RELEASE, goal=GOAL)]
 
     def compare_replay(self) -> list[Result]:
         """Time the whole command for the data directory of one validator, which has had 1,000 actions a second.
@@ -113,7 +119,7 @@ class Comparison:
         for load in loads.values():
             load()  # compiles the module into the user's cache
         case = f"Town with {count:,} actions in large blocks: rate of `verify --replay`"
-        return [compare_rates(*alternate(loads, self._rounds).values(), id="town", case=case, peer=RELEASE, goal=1.7)]
+        return [compare_rates(*alternate(loads, self._rounds).values(), id="town", case=case, peer=RELEASE, goal=GOAL)]
 
     def _start_towns(self, stack: ExitStack, name: str, **options: Any) -> dict[str, Validators]:
         return {

@@ -18,7 +18,8 @@ from typing import Any, Self
 import uvloop
 
 from agentworld_client.access.credentials import Credentials
-from agentworld_client.gateway import CBOR, GatewayClient
+from agentworld_client.connection.transport import CBOR
+from agentworld_client.gateway import GatewayClient
 from agentworld_core.access import ACCESS_FILE
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.ledger.block import block_hash_of

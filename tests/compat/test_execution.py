@@ -1,4 +1,4 @@
-"""A differential fuzzer: encodings, errors, scans, hashes, receipts and fuel are the same as with the source of 0.6.0.
+"""A differential fuzzer: encodings, errors, scans, hashes, receipts and fuel are the same as in the previous release.
 
 `EXECUTION_SEEDS=1000 make compat ARGS='-k test_execution'` runs the first thousand seeds.
 """
@@ -19,27 +19,30 @@ from tests.bench.processes import build_environment
 from tests.compat import execute_blocks as program
 from tests.compat import kernel_cases
 from tests.effort import seeds
-from tests.releases import extract_release
+from tests.releases import PREVIOUS_PROTOCOL_VERSION as VERSION
+from tests.releases import PREVIOUS_RELEASE, extract_release
 from tests.unit.generated.crowd import generate_crowd
 from tests.unit.generated.world import SCENARIOS, Scenario, generate_blocks
 
-RELEASE, VERSION = "5276d2dc", 7
 NEWEST_SCENARIOS = [
     Scenario(version=VERSION, script=True),
     Scenario(version=VERSION, batches=True),
     Scenario(version=5, upgrade_to=VERSION),
 ]
-OLDER_SCENARIOS = [Scenario(version=6, script=True), Scenario(version=6, batches=True), *SCENARIOS]
+OLDER_SCENARIOS = [
+    *(Scenario(version=version, script=True) for version in (7, 6)),
+    *(Scenario(version=version, batches=True) for version in (7, 6)),
+    *SCENARIOS,
+]
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    """The environment of a process that imports the release's source, without the release's Rust extension."""
+    """The environment of a process that imports the release's source."""
     source = tmp_path_factory.mktemp("release")
-    extract_release(RELEASE, source, "node")
-    (source / "node/agentworld_native.py").write_text("raise ImportError")
+    extract_release(PREVIOUS_RELEASE, source, "node")
     environment = build_environment([source / "node", Path(__file__).parents[2]])
     locate = [sys.executable, "-c", "import agentworld_core; print(agentworld_core.__file__)"]
     assert subprocess.check_output(locate, env=environment, text=True, timeout=60).startswith(str(source))

@@ -266,15 +266,11 @@ class Namespace:
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
     def pod_url(self, pod: Body) -> str:
-        """Return a URL of a node's internal port that this machine can reach. On kind, the pod's labels must be unique.
-
-        A pod of 0.6.0 may have no such port, and then serves every route on its client port.
-        """
-        ports = {row["name"]: row["containerPort"] for row in own_container(pod)["ports"]}
-        scheme, port = ("https", ports["internal"]) if "internal" in ports else ("http", ports["http"])
+        """Return a URL of a node's internal port for this machine. On kind, the pod's labels must be unique."""
+        (port,) = [row["containerPort"] for row in own_container(pod)["ports"] if row["name"] == "internal"]
         if self.cluster.provider == "kind":
-            return self._node_port_url(pod, selector=pod["metadata"]["labels"], port=port).replace("http", scheme)
-        return f"{scheme}://{pod['status']['podIP']}:{port}"
+            return self._node_port_url(pod, selector=pod["metadata"]["labels"], port=port).replace("http", "https")
+        return f"https://{pod['status']['podIP']}:{port}"
 
     def _node_port_url(self, owner: Body, *, selector: dict[str, str], port: int | str) -> str:
         uid = owner["metadata"]["uid"]

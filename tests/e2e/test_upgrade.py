@@ -1,22 +1,18 @@
-"""Upgrade the chart from the previous release while Worlds are under load, and from an older one with a stop."""
+"""Upgrade the chart from the previous release while a World is under load, and from an older one with a stop."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
-from agentworld_client.gateway import GatewayClient
-from agentworld_core.errors import AgentWorldError
 from tests.authority import Authority
 from tests.e2e.kube import (
     IMAGES,
@@ -29,27 +25,25 @@ from tests.e2e.kube import (
     RunningWorld,
     mirrored,
     own_container,
-    world,
 )
 from tests.e2e.plugin import run_plugin
 from tests.e2e.test_faults import wait_for_commit
 from tests.e2e.test_restore import PORT
 from tests.e2e.test_roll import uids, wait_rolled
-from tests.e2e.test_world import verify
 from tests.e2e.town import BackedUpTown, Town
 from tests.e2e.traffic import Traffic, assert_in_order
 from tests.integration.buckets import serving
-from tests.releases import extract_release
+from tests.releases import PREVIOUS_RELEASE, extract_release
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 WORLD = "gitops/world.yaml"
-PREVIOUS_RELEASE, UNSUPPORTED_RELEASE = "5276d2dc", "bb75b01a"
+UNSUPPORTED_RELEASE = "5276d2dc"
 
 
 @pytest.fixture
 def release(tmp_path: Path, commit: str) -> Path:
-    """A checkout of a release, whose images build without the optional Rust extension to save minutes."""
+    """A checkout of a release, whose images build without the optional Rust extension of 0.6.0 to save minutes."""
     extract_release(commit, tmp_path / "release")
     dockerfile = tmp_path / "release/Dockerfile"
     dockerfile.write_bytes(dockerfile.read_bytes().replace(b"ARG NATIVE=yes", b"ARG NATIVE="))
@@ -76,13 +70,15 @@ def old_cluster(cluster: Cluster, release: Path, commit: str) -> Iterator[Cluste
 
 
 class ReleasedTown(BackedUpTown):
-    """The town with the manifests of a release, which need a certificate in the Secret town-tls."""
+    """The town with the manifests of a release. Those of 0.6.0 need a certificate in the Secret town-tls."""
 
     def use_examples_of(self, release: Path) -> None:
         for example in ("gitops", "gitops-tls"):
             shutil.copytree(release / "examples" / example, self.repository / example, dirs_exist_ok=True)
 
     def deploy_certificate(self) -> str:
+        if "town-tls" not in (self.repository / "gitops-tls/world.yaml").read_text(encoding="utf-8"):
+            return super().deploy_certificate()
         authority = Authority()
 
         def store_certificate(*hosts: str) -> None:
@@ -107,6 +103,7 @@ def released_town(old_cluster: Cluster, release: Path, commit: str, tmp_path: Pa
         town = ReleasedTown(namespace, tmp_path / "repository", endpoint=f"http://{host}:{PORT}")
         town.use_examples_of(release)
         town.commit(WORLD, "replicas: 1", "replicas: 4")
+        town.commit(WORLD, "spec:", "spec:\n  genesis: {rules: 7}")  # leaves a protocol version to upgrade to
         town.commit("gitops/kustomization.yaml", "newTag: ", f"newTag: {commit}}}  # ")
         town.commit("gitops-tls/world.yaml", "      tokens:", "      players: {}\n      tokens:")
         town.deploy()
@@ -186,75 +183,6 @@ def test_running_town_gets_the_new_release_and_protocol_without_downtime_or_loss
         assert_in_order(town.url, sender.committed, **town.credentials)
 
 
-def start_open_world(cluster: Cluster, name: str) -> tuple[RunningWorld, str]:
-    """Apply a World without access settings, and return it with its gateway's URL."""
-    running = RunningWorld(Namespace(cluster, name), name)
-    running.namespace.create()
-    template = {"resources": {"requests": {"cpu": "10m"}}}
-    running.namespace.apply(world(name, validators={"replicas": 4, "template": template}))
-    running.wait_ready()
-    return running, running.namespace.service_url(f"{name}-gateway")
-
-
-def wait_for_access(running: RunningWorld) -> None:
-    def is_applied() -> bool:
-        is_rolling = running.namespace.is_true("aw", running.name, "Reconciling")
-        return running.namespace.is_true("aw", running.name, "AccessApplied") and not is_rolling
-
-    running.wait("all nodes enforce the policy", is_applied, seconds=2 * TIMEOUT_SECONDS)
-
-
-async def read_refusal(url: str) -> AgentWorldError:
-    """Return the error that a client without a token gets."""
-    async with GatewayClient(url, token="") as client:
-        with pytest.raises(AgentWorldError) as refusal:
-            await client.head()
-    return refusal.value
-
-
-@pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
-def test_open_worlds_close_without_loss_and_a_prepared_one_refuses_no_action(old_cluster: Cluster) -> None:
-    prepared, prepared_url = start_open_world(old_cluster, "prepared")
-    surprised, surprised_url = start_open_world(old_cluster, "surprised")
-
-    with ExitStack() as load:
-        # The steps of the changelog.
-        with Traffic(prepared_url, token="") as before_handout:
-            wait_for_commit(prepared, before_handout)
-            access = {"anonymous": "Submit", "tokens": [{"name": "default", "role": "Submit"}]}
-            prepared.namespace.patch("aw", prepared.name, {"gateway": {"access": access}})
-            wait_for_access(prepared)
-            token = prepared.token()
-            after_handout = load.enter_context(Traffic(prepared_url, token=token))
-            wait_for_commit(prepared, after_handout)
-        anonymous = load.enter_context(Traffic(surprised_url, token=""))
-        wait_for_commit(surprised, anonymous)
-        old_pods = {running: uids(running) for running in (prepared, surprised)}
-
-        old_cluster.install()
-        surprised.wait("the token exists", lambda: bool(surprised.token()))
-        latecomer = load.enter_context(Traffic(surprised_url, token=surprised.token()))
-        for running, before in old_pods.items():
-            wait_rolled(running, before)
-            wait_for_current_image(running)
-        prepared.namespace.patch("aw", prepared.name, {"gateway": {"access": None}})
-        for running, traffic in ((prepared, after_handout), (surprised, latecomer)):
-            wait_for_access(running)
-            wait_for_commit(running, traffic)
-
-    assert prepared.token() == token
-    assert before_handout.refused == after_handout.refused == latecomer.refused == []
-    assert anonymous.refused
-    for running, senders in ((prepared, (before_handout, after_handout)), (surprised, (anonymous, latecomer))):
-        url = running.gateway_url()
-        assert f"{running.name}-token-default" in str(asyncio.run(read_refusal(url)))
-        assert (running.status["access"]["anonymous"], running.status["access"]["peers"]) == ("None", "Members")
-        for sender in senders:
-            assert_in_order(url, sender.committed)
-        asyncio.run(verify(url))
-        print(f"{running.name}: {[len(sender.committed) for sender in senders]} acknowledged actions")
-
-
 @pytest.mark.parametrize("commit", [UNSUPPORTED_RELEASE])
 def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes_with_its_data(
     released_town: BackedUpTown,
@@ -276,7 +204,7 @@ def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes
     assert node_pods(town) == old_pods
     assert has_condition("Degraded", "True", "HibernationRequired")
     message = namespace.condition("aw", "town", "Degraded")["message"]
-    assert "release 0.5.0" in message
+    assert "release 0.6.0" in message
     assert "spec.hibernated" in message
 
     namespace.patch("aw", "town", {"hibernated": True})

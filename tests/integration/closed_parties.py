@@ -1,4 +1,4 @@
-"""Scenarios: who gets into the closed peer network of a shared world, and its upgrade from an open one.
+"""Scenarios: who gets into the closed peer network of a shared world, and its upgrade.
 
 ``python -m tests.integration.closed_parties FOLDER newcomers`` runs the first, and ``FOLDER upgrade NAME...`` upgrades
 the parties in that order from the release in ``FOLDER/release``. The hosts are those of ``parties.py``.
@@ -111,7 +111,7 @@ async def run_newcomers(folder: Path) -> None:
 
 
 async def run_upgrade(folder: Path, order: list[str]) -> None:
-    """Upgrade open parties one at a time. Two have a gateway, and one of these has no address."""
+    """Upgrade the parties one at a time. Two have a gateway, and one of these has no address."""
     world = World(folder, (*FOUNDERS, "eve", "fay"))
     *founders, eve, fay = world.hosts
     ada, bo, cy, di = founders
@@ -141,11 +141,10 @@ async def run_upgrade(folder: Path, order: list[str]) -> None:
             await fay.does("down")
             say("a party of each release has joined with its invitation")
 
-    await eve.wait_until_refused()
     await world.decide(["admit", eve.folder / "eve.card"], "admit eve", ada, bo, cy)
     await wait_until_all_vote(*founders, eve)
     await world.act(eve)
-    say("a party of the previous release that was cut off is admitted")
+    say("a party of the previous release is admitted")
 
 
 def main(folder: Path, scenario: str, *order: str) -> None:

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.blackbox import isolation
-from tests.integration.node.test_rolling_upgrade import RELEASE
-from tests.releases import extract_release
+from tests.releases import PREVIOUS_RELEASE, extract_release
 
 ROOT = Path(__file__).parents[2]
 
@@ -33,6 +32,6 @@ def test_a_closed_world_admits_the_validators_that_a_party_vouches_for(tmp_path:
 
 @pytest.mark.long
 @pytest.mark.parametrize("order", ["ada bo cy di", "di cy bo ada"])
-def test_open_parties_of_the_previous_release_are_upgraded_without_losing_a_member(tmp_path: Path, order: str) -> None:
-    extract_release(RELEASE, tmp_path / "release", "node")
+def test_parties_of_the_previous_release_are_upgraded_without_losing_a_member(tmp_path: Path, order: str) -> None:
+    extract_release(PREVIOUS_RELEASE, tmp_path / "release", "node")
     assert isolation.run_inside("tests.integration.closed_parties", [str(tmp_path), "upgrade", *order.split()]) == 0

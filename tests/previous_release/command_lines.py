@@ -25,7 +25,6 @@ PROGRAM = re.compile(r"(?<![\w./=\"-])(?<!from )(?<!import )(?:kubectl )?agentwo
 """Our programs as the first word of a command, and not as a part of a path or as the Python package."""
 OPTION = re.compile(r"(?<![\w-])--?[a-zA-Z][\w-]*")
 ROW = re.compile(r"^\| (?:`|<code>)(-[^|]*)(.*)", re.MULTILINE)
-ALIAS = re.compile(r"Also available as `(-.*?)`")
 
 
 def split_command(line: str) -> list[str]:
@@ -129,31 +128,25 @@ def check_line(words: list[str]) -> None:
             parameter.process_value(context, value)
 
 
-def check_option(commands: list[str], option: str, _: None) -> None:
-    for name in commands:
-        command, context, _ = find_command(name.split())
-        options = [flag for item in command.get_params(context) for flag in item.opts + item.secondary_opts]
-        assert option in options, f"`{name}` has no option {option}"
+def check_option(name: str, option: str, _: None) -> None:
+    command, context, _ = find_command(name.split())
+    options = [flag for item in command.get_params(context) for flag in item.opts + item.secondary_opts]
+    assert option in options, f"`{name}` has no option {option}"
 
 
 def list_options() -> Iterator[Example]:
-    """Yield an example for each option of each command in the reference, and for each second name of an option."""
-    page, users = manual.read(REFERENCE), defaultdict(list)
+    """Yield an example for each option of each command in the reference."""
+    page = manual.read(REFERENCE)
     common_rows = ROW.findall(re.search(r"^## Common options\n(.*?)^## ", page, re.MULTILINE | re.DOTALL)[1])
     common_names = {OPTION.findall(cell)[-1]: OPTION.findall(cell) for cell, _ in common_rows}
     for command, text in re.findall(
         r"^#+ ((?:kubectl )?agentworld [^\n]+)\n(.*?)(?=^#+ |\Z)", page, re.MULTILINE | re.DOTALL
     ):
-        options = [name for cell, _ in ROW.findall(text) for name in OPTION.findall(cell)] + ALIAS.findall(text)
+        options = [name for cell, _ in ROW.findall(text) for name in OPTION.findall(cell)]
         for option in OPTION.findall(" ".join(re.findall(r"^\[Common options\]\S+ (.*)", text, re.MULTILINE))):
-            users[option].append(command)
             options += common_names[option]
         for option in dict.fromkeys(options):
-            yield Example(f"option {command} {option}", (REFERENCE,), partial(check_option, [command], option))
-    for cell, description in common_rows:
-        option = OPTION.findall(cell)[-1]
-        for alias in ALIAS.findall(description):
-            yield Example(f"option {alias} for {option}", (REFERENCE,), partial(check_option, users[option], alias))
+            yield Example(f"option {command} {option}", (REFERENCE,), partial(check_option, command, option))
 
 
 def list_examples() -> list[Example]:
@@ -161,10 +154,6 @@ def list_examples() -> list[Example]:
     for block in manual.all_code():
         for words in find_commands(block):
             sources[tuple(words)].append(block.name)
-    for alias in re.findall(
-        r"^\| `[a-z -]+` \| `((?:kubectl )?agentworld [a-z ]+)` \|$", manual.read(REFERENCE), re.MULTILINE
-    ):
-        sources[*alias.split(), "--help"].append(REFERENCE)
     lines = [
         Example(f"command {' '.join(words)}", tuple(places), partial(lambda words, _: check_line([*words]), words))
         for words, places in sources.items()

@@ -41,10 +41,10 @@ PLACEHOLDERS = {
     r"\$name\b": "aurora-0",
 }
 EXCERPTS = {
-    "docs/operations/tls-and-authentication.md#11": "spec.gateway.access",
-    "docs/operations/tls-and-authentication.md#13": "spec.gateway.access.tokens",
+    "docs/operations/tls-and-authentication.md#12": "spec.gateway.access",
+    "docs/operations/tls-and-authentication.md#14": "spec.gateway.access.tokens",
 }
-"""The place in a World of each excerpt that does not start at `spec`. Their page has closed the peer network."""
+"""The place in a World of each excerpt that does not start at `spec`."""
 
 
 def fill_placeholders(text: str) -> str:
@@ -86,8 +86,7 @@ def find_objects(block: Block) -> Iterator[dict[str, Any]]:
     """Yield each of our resources that a block shows in whole, as an excerpt or as a patch."""
     for document in manual.read_documents(replace(block, code=fill_placeholders(block.code))):
         if block.name in EXCERPTS:
-            excerpt = nest(EXCERPTS[block.name].split("."), document)
-            yield create_object("World", merge({"spec": {"network": {"peers": "Members"}}}, excerpt))
+            yield create_object("World", nest(EXCERPTS[block.name].split("."), document))
         elif isinstance(document, dict) and document.get("apiVersion") == API_VERSION:
             yield document
         elif list(document) == ["spec"]:

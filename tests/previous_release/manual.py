@@ -19,9 +19,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.releases import extract_release
+from tests.releases import PREVIOUS_RELEASE, extract_release
 
-COMMIT = "5276d2dc"
 PATHS = (
     "README.md",
     "docs",
@@ -55,7 +54,7 @@ def checkout() -> Path:
     directory = Path(tempfile.mkdtemp(prefix="previous-release-"))
     atexit.register(shutil.rmtree, directory)
     try:
-        extract_release(COMMIT, directory, *PATHS)
+        extract_release(PREVIOUS_RELEASE, directory, *PATHS)
     except pytest.skip.Exception as missing:
         pytest.fail(str(missing), pytrace=False)  # A skip would let CI pass without any example.
     return directory

@@ -15,7 +15,7 @@ from typing import Any
 from tests.previous_release import manual
 from tests.previous_release.verdicts import Example
 
-API_PAGES = ("docs/reference/python-api.md", "docs/reference/python-api-low-level.md")
+API_PAGE = "docs/reference/python-api.md"
 Parameter = inspect.Parameter
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -148,7 +148,7 @@ def list_imports() -> Iterator[Example]:
     """Yield an example for each of our names that a block or a file imports."""
     sources = defaultdict(list)
     for block in manual.all_code():
-        if block.language in ("python", "py") and block.page not in API_PAGES:
+        if block.language in ("python", "py") and block.page != API_PAGE:
             for node in ast.walk(ast.parse(block.code)):
                 if isinstance(node, ast.Import):
                     for alias in node.names:
@@ -164,4 +164,4 @@ def list_imports() -> Iterator[Example]:
 
 @cache
 def list_examples() -> list[Example]:
-    return [*list_imports(), *(example for page in API_PAGES for example in list_api_names(page))]
+    return [*list_imports(), *list_api_names(API_PAGE)]

@@ -37,6 +37,7 @@ DEV_IS_READY = "try it: agentworld submit"
 HEIGHTS = r"(?<=committed  )\d+|(?<=block )\d+|(?<=Block )\d+|(?<=height )\d+|(?<=1 to )\d+(?=\n| would)"
 GENESIS_HASH = {"$G": "$(cat genesis)"}
 CURL = {"curl ": "curl --fail --silent --show-error "}
+CURL_WITH_TOKEN = CURL | {"$TOKEN": "$(cat ~/.local/share/agentworld/aurora/tokens/default)"}
 START_MODEL = prepare_job(
     f"python {shlex.quote(str(Path(__file__).with_name('scripted_model.py')))} --port 8081", "listening"
 )
@@ -53,7 +54,46 @@ async def main():
 
 asyncio.run(main())
 """
-SEASON = experiments.code(12).partition("if __name__")[0]
+AS_ALICE_IN_PROCESS = """\
+import asyncio
+from agentworld.world import World
+
+async def main():
+    world = World(["market.py"])
+    async with world.connect(agent="alice") as alice:
+        await alice.register()
+        {}
+    assert world.module_state("market")["quotes"]
+    print(world.module_state("market"))
+
+asyncio.run(main())
+"""
+DEADLINE = """
+    from agentworld import every_beat, on, start, view
+
+    start({"beats": 0, "quotes": 0})
+
+    @on("market.quote")
+    def quote(state, action):
+        state["quotes"] += 1
+
+    @every_beat()
+    def count(state):
+        state["beats"] += 1
+
+    @view
+    def see(state, agent):
+        return {"deadline_ms": 3_000}
+"""
+# A session that only assumes some world gets a single node. The session `local-world` runs the default one.
+START_ONE_NODE = prepare("""cat > world.yaml <<END
+apiVersion: agentworld.dev/v1alpha1
+kind: World
+metadata: {name: aurora}
+spec: {validators: {replicas: 1}, gateway: {replicas: 0}}
+END
+agentworld up --detach""")
+SEASON = experiments.code(14).partition("if __name__")[0]
 RULE_API = "from agentworld import every_beat, on, rows, start\n"
 RECORD_A_CALL = """
     import asyncio
@@ -133,10 +173,6 @@ SESSIONS = {
         writing.append(1, "lake.py", until="lake 1.0.2 is active"),
         writing.shell(2),
     ]),
-    "tutorial": Session([
-        tutorial.start(2, until=DEV_IS_READY),
-        tutorial.start(3, until="40 people live in the town"),
-    ], files="town/folk.py town/town.py town/looks.py"),
     "tutorial-rules": Session([
         prepare("cp examples/town/* ."),
         tutorial.start(4, until=DEV_IS_READY),
@@ -153,15 +189,16 @@ SESSIONS = {
         prepare("sed 's/chance(len(GOODS))/& - 1/' town.py > fixed; mv fixed town.py"),
         tutorial.shell(13, {"3f9a61c2": "$(cat id)"}),
     ]),
-    "tutorial-agents": Session([
+    "tutorial": Session([
         prepare("cp examples/town/* ."),
-        prepare_job("agentworld dev town.py", DEV_IS_READY),
+        tutorial.start(2, until=DEV_IS_READY),
         tutorial.shell(14, {"100 40": "20 3"}, varies=r"[\d.]+"),
         tutorial.shell(15),
         tutorial.shell(16, {"taxes.py": "taxes.py 10 4"}, varies=r"(?<=: )\d+"),
         forks.script(7, replace={"60_000": "2_000"}, shows="0 …\n50 …"),
         forks.script(8, "{}\nprint(len(rows), 'rows')", replace={"iterations=10": "iterations=1"}, shows="4 rows"),
-    ], files="town/people.py town/taxes.py town/policies.py"),
+        tutorial.start(3, until="people live in the town"),  # last, because these agents keep the world busy
+    ], files="town/folk.py town/town.py town/looks.py town/people.py town/taxes.py town/policies.py"),
     "writing-rules": Session([
         writing.rules(3, "town.py", 'ada.act("town.join"); bob.act("town.join"); ada.act("town.look")\n'
             'ada.act("town.pay", to="bob", amount=7); print(world.rows("town", "players"))',
@@ -209,7 +246,7 @@ SESSIONS = {
     ]),
     "deploying-rules": Session([
         quickstart.save(1, "lake.py"),
-        prepare("agentworld init; agentworld up --detach"),
+        START_ONE_NODE,
         *(deploying.shell(number) for number in (2, 3, 4, 5)),
         writing.save(1, "lake.py", append=True),
         prepare("agentworld module publish lake.py; agentworld proposal dry-run 2\n"
@@ -245,25 +282,25 @@ SESSIONS = {
         web_ui.shell(5, {"caddy run": ""}, shows="https://town.example.org/invite/"),
     ]),
     "tls": Session([
-        tls.shell(5),
         prepare_file("world.yaml", "apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {name: aurora}\n"
-            + tls.code(3, {"spec:\n": "spec:\n  validators: {replicas: 1}\n", ", secretRef: {name: audit-token}": "",
-                "      tokens:": "      players: {}\n      tokens:"})),
-        local.shell(9),
+            + tls.code(5, {"spec:\n": "spec:\n  validators: {replicas: 1}\n", ", secretRef: {name: audit-token}": "",
+                "    access:\n": "    tls: {}\n    access:\n      players: {}\n"})),
+        prepare("agentworld up --detach"),
         web_ui.shell(3, shows="ada"),
-        tls.shell(7, {"tokens/team\n": "tokens/team\nagentworld submit --agent ada agent.move 'to=[3, 4]'\n"}),
-    ], needs=("openssl",)),
+        tls.shell(2, {"tokens/team\n": "tokens/team\nexport AGENTWORLD_GATEWAY=https://127.0.0.1:8080\n"
+            "agentworld submit --agent ada agent.move 'to=[3, 4]'\n"}),
+    ]),
     "python-agents": Session([
         prepare("cp examples/town/town.py examples/lake/lake.py examples/agents/walker.py ."),
         prepare_job("agentworld dev town.py lake.py", DEV_IS_READY),
         agents.start(2, until="1 … by town-0"),
         agents.save(3, "alice.py"),
         agents.start(4, until="agent.moved {'to': [5, 6], 'from': [3, 4], 'agent_id': 'alice'}"),
-        agents.script(5, AS_ALICE % ('await alice.act("lake.fish", fish=3)', "print(lake, len(catches))"),
+        agents.script(6, AS_ALICE % ('await alice.act("lake.fish", fish=3)', "print(lake, len(catches))"),
             shows="{'stock': 97} 1"),
-        agents.shell(8),
-        agents.script(9, AS_ALICE % ('await alice.act("town.work")', "")),
-        agents.script(7, AS_ALICE % ("", "print(sum(receipt['ok'] for receipt in receipts), 'moves')"),
+        agents.shell(9),
+        agents.script(10, AS_ALICE % ('await alice.act("town.work")', "")),
+        agents.script(8, AS_ALICE % ("", "print(sum(receipt['ok'] for receipt in receipts), 'moves')"),
             replace={"1000": "20"}, shows="20 moves"),
         local.script(8, AS_ALICE % ("", "    break")),
         prepare("agentworld keys generate walker.pem\n"
@@ -271,40 +308,42 @@ SESSIONS = {
             "agentworld submit --key alice.pem --agent alice message.send to=walker 'body=[3, 4]'"),
         program("agents/walker.py", "python walker.py & trap 'kill $!' EXIT\n"
             "until agentworld events message.sent | grep -c walker | grep -x 2; do kill -0 $!; sleep 0.5; done"),
-        agents.script(6, AS_ALICE % ("", "    print(message.body); break"), shows="here I am"),
+        agents.script(7, AS_ALICE % ("", "    print(message.body); break"), shows="here I am"),
     ]),
     "typescript-agents": Session([
         prepare_job("agentworld dev examples/town/town.py examples/werewolf/werewolf.py", DEV_IS_READY),
         typescript.save(2, "ivy.mjs"),
+        Page("clients/typescript/README.md").repeats(2, typescript.code(2)),
         typescript.shell(3, varies=NUMBERS),
-        Page("clients/typescript/README.md").script(2, replace={'"ivy"': '"joy"'}, shows="ivy moved in block"),
         typescript.script(4),
         typescript.script(6, 'const gateway = "http://127.0.0.1:8080";\n{}',
             replace={"gateway, ": "gateway, from: 1, "}, until="agent.moved"),
         typescript.script(7, typescript.code(4) + "{}", replace={"for await": 'console.log("joined");\nfor await'},
             until="joined"),
-        typescript.shell(8),
-        typescript.script(10, shows="[ 3, 4 ]"),
+        typescript.script(8, shows="[ [ '10', 3 ], [ '2', 5 ] ]\n[ [ '2', 5 ], [ '10', 3 ] ]"),
+        typescript.shell(9),
+        typescript.script(11, shows="[ 3, 4 ]"),
         program("clients/typescript/examples/agent.js", "node client-examples/agent.js http://127.0.0.1:8080"),
-        typescript.start(11, {"node_modules/agent-world/examples": "client-examples",
+        typescript.start(12, {"node_modules/agent-world/examples": "client-examples",
             "serve.js": "serve.js http://127.0.0.1:8080 0"}, until="http://127.0.0.1"),
     ], needs=("node",), files="clients/typescript/examples/browser/serve.js"),
     "http-and-audit": Session([
-        prepare("agentworld init; agentworld up --detach; agentworld keys generate bob.pem\n"
+        START_ONE_NODE,
+        prepare("agentworld keys generate bob.pem\n"
             "agentworld submit --key bob.pem --agent bob agent.register 'position=[1, 1]'\n"
             "agentworld submit --agent ada message.send to=bob body=hello\n"
             f"agentworld status -o json | {read_field('genesis_hash')} > genesis"),
         http_api.shell(1, CURL, shows="agent/ada"),
-        http_api.shell(4, CURL | {"to=100": "to=2"}, shows="agent.registered"),
-        Page("docs/reference/protocol-versions.md").shell(1, CURL, shows='"number"'),
-        Page("docs/reference/actions.md").shell(1, CURL | {"128": "1"}, shows="hello"),
+        http_api.shell(4, CURL_WITH_TOKEN | {"to=100": "to=2"}, shows="agent.registered"),
+        Page("docs/reference/protocol-versions.md").shell(1, CURL_WITH_TOKEN, shows='"number"'),
+        Page("docs/reference/actions.md").shell(1, CURL_WITH_TOKEN | {"128": "1"}, shows="hello"),
         auditing.shell(6, GENESIS_HASH, varies=HEIGHTS),
-        auditing.shell(11, GENESIS_HASH, varies=NUMBERS),
-        auditing.shell(12, GENESIS_HASH),
+        auditing.shell(12, GENESIS_HASH, varies=NUMBERS),
+        auditing.shell(13, GENESIS_HASH),
         save_action_id("message.sent"),
-        auditing.shell(9, GENESIS_HASH | {"ACTION_ID": "$(cat id)"}),
-        auditing.shell(15),
+        auditing.shell(10, GENESIS_HASH | {"ACTION_ID": "$(cat id)"}),
         auditing.shell(16),
+        auditing.shell(17),
         prepare("cp ~/.local/share/agentworld/aurora/keys/aurora-governance/g1.pem governance.pem"),
         compiled.shell(10, {"worker.pem": f"worker.pem -o json | {read_field('key_id')} > key_id"}),
         compiled.shell(11, {"KEY_ID": "'$(cat key_id)'"}),
@@ -321,7 +360,6 @@ SESSIONS = {
     "private-state": Session([
         private.save(2, "auction.py"),
         private.script(3),
-        prepare("sed s/agent=/seen_by=/ block_3.py > upgraded.py && python upgraded.py"),  # the changelog's step
         private.shell(5),
         private.script(4, "{}\nimport asyncio\nfrom agentworld.world import World\n"
             'print(asyncio.run(play(World("auction.py").connect)))',
@@ -337,21 +375,24 @@ SESSIONS = {
         experiments.script(7, folder="examples/boltzmann", shows=8),
         experiments.script(9, replace={"range(100)": "range(5)"}),
         experiments.script(10, shows=11),
-        experiments.script(19, shows=20),
-        experiments.script(23, experiments.code(22) + "{}", shows=24, uses=22),
+        experiments.script(12, shows=13),
+        experiments.script(21, shows=22),
+        experiments.script(25, experiments.code(24) + "{}", shows=26, uses=24),
         forks.script(1, shows=2),
+        prepare_file("market.py", DEADLINE),
+        agents.script(5, AS_ALICE_IN_PROCESS, shows="quotes"),
     ]),
     "sweeps": Session([
         experiments.save(1, "pond.py"),
-        experiments.script(12, shows=13),
-        experiments.script(14, SEASON + "{}\nprint(*rows, sep='\\n')", shows=13),
+        experiments.script(14, shows=15),
+        experiments.script(16, SEASON + "{}\nprint(*rows, sep='\\n')", shows=15),
         Page("docs/reference/sweeps.md").script(1, "{}\nprint(sorted(row['stock'] for row in rows))",
             shows="[363, 366, 650, 771, 1777, 1829]"),
         prepare("rm -r results"),
-        experiments.save(15, "sweep.py"),
-        experiments.shell(16, {"sbatch --wait --array=0-4 --wrap": "SLURM_ARRAY_TASK_ID=1 bash -c"}, shows="'seed': 9"),
+        experiments.save(17, "sweep.py"),
+        experiments.shell(18, {"sbatch --wait --array=0-4 --wrap": "SLURM_ARRAY_TASK_ID=1 bash -c"}, shows="'seed': 9"),
         prepare("rm -r results"),
-        experiments.script(18, SEASON + 'if __name__ == "__main__":\n    {}\n    print(*rows, sep="\\n")', shows=13,
+        experiments.script(20, SEASON + 'if __name__ == "__main__":\n    {}\n    print(*rows, sep="\\n")', shows=15,
             replace={'"tcp://10.0.0.1:8786"':
                 'n_workers=1, threads_per_worker=1, host="127.0.0.1", dashboard_address=None'}),
     ]),
@@ -408,7 +449,7 @@ Study(lambda seed: World(rules, seed=seed), ["ada", "bob"], prompt=begin, rounds
     "models": Session([
         prepare("sed -i.bak 's/steps=[0-9]*)/steps=8)/' examples/boids/run.py examples/wolf_sheep/run.py"),
         program("boids/run.py boids/flock.py", "python examples/boids/run.py", "alignment"),
-        experiments.shell(21),
+        experiments.shell(23),
         program("wolf_sheep/run.py wolf_sheep/meadow.py wolf_sheep/pasture.py",
             "cd examples/wolf_sheep; python -c 'from run import *; run(ByAction(fast=True), steps=2)'"),
         program("boltzmann/run.py boltzmann/wealth.py boltzmann/crowd.py",

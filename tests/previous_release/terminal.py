@@ -235,6 +235,11 @@ class Page:
         code = self.code(number)
         return Example(None, (self._name(number),), lambda terminal: terminal.write(file, code, append=append))
 
+    def repeats(self, number: int, code: str) -> Example:
+        """Cover a block that has the same code as another one, which runs."""
+        assert self.code(number) == code, f"{self._name(number)} differs, so it must run too"
+        return Example(None, (self._name(number),), lambda _: None)
+
     def use(self, number: int, file: str, command: str, shown: str = "") -> Example:
         """Save a block, and run the command that the page describes for it."""
 

@@ -33,7 +33,7 @@ PAGES_FOR_ONE_MACHINE = ("README.md", "docs/getting-started/", "docs/guides/")
 """The shell blocks of other pages are not required to run, because most need a cluster or a damaged world."""
 
 NOT_RUN = {
-    "is a signature": ["docs/reference/python-api*.md#*"],
+    "is a signature": ["docs/reference/python-api.md#*"],
     "needs a cluster": [
         "README.md#[5789]",
         "README.md#1[0-3]",
@@ -47,18 +47,19 @@ NOT_RUN = {
         "*/compiled-rules.md#[123568]",
         "examples/modules/*.c",
         "examples/modules/*.ts",
-        "*/typescript-agents.md#9",
+        "*/typescript-agents.md#10",
     ],
     "needs an agent framework, and imports nothing of ours": ["examples/models/with_*.py"],
     "needs rules that the page does not show": ["*/compiled-rules.md#1[23]", "*/testing-rules.md#8"],
     "needs a gateway with a public certificate": ["*/python-agents.md#1", "*/typescript-agents.md#5"],
     "only sets variables": ["*/town-tutorial.md#1", "*/llm-agents.md#9", "*/local-world.md#2"],
-    "uses nothing of ours": ["docs/reference/alerts.md#3", "*/experiments.md#17", "*/llm-agents.md#14"],
+    "uses nothing of ours": ["docs/reference/alerts.md#3", "*/experiments.md#19", "*/llm-agents.md#14"],
 }
 """The reasons for which a program or a session does not run. Its commands, imports and manifests are still checked."""
 EXCERPTS_FOR_OTHER_TOOLS = {
+    "docs/operations/agents-on-kubernetes.md#6",
     "docs/operations/agents-on-kubernetes.md#8",
-    "docs/operations/tls-and-authentication.md#8",
+    "docs/operations/tls-and-authentication.md#3",
     "docs/reference/alerts.md#1",
     "examples/gitops/name-references.yaml",
     "examples/sso/oauth2-proxy.yaml",
@@ -96,7 +97,7 @@ def test_each_yaml_is_checked_unless_it_is_for_another_tool():
 
 
 def test_each_signature_is_compared():
-    signatures = {name for name, block in manual.blocks().items() if block.page in python_names.API_PAGES}
+    signatures = {name for name, block in manual.blocks().items() if block.page == python_names.API_PAGE}
     assert signatures
     assert signatures <= CHECKED
 

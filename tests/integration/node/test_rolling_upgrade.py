@@ -17,14 +17,11 @@ from agentworld_core.consensus.compact_proposals import MAX_FULL_PROPOSAL_BYTES
 from agentworld_core.messages import ActionEnvelope
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, run_cli
 from tests.integration.node.test_processes import PATIENT_LEASE, all_blocks, check_history
-from tests.releases import extract_release
+from tests.releases import PREVIOUS_PROTOCOL_VERSION, PREVIOUS_RELEASE, extract_release
 from tests.unit.node.lease.test_handover import transfer_request
 from tests.unit.node.material import PARAMETERS, Agent, Material, registrations
 from tests.waiting import until
 
-RELEASE = "5276d2dc"
-"""The commit of 0.6.0."""
-RELEASE_PROTOCOL_VERSION = 7
 MOVERS = 3
 LARGE_PAYLOAD_BYTES = 15_000
 
@@ -88,9 +85,9 @@ def find_code(node: NodeProcess) -> Path:
 @pytest.mark.parametrize("pause", [0.5, pytest.param(0.0, marks=pytest.mark.long)], ids=["paced", "saturated"])
 async def test_rolling_upgrade_does_not_stop_the_world_and_loses_no_action(tmp_path: Path, pause: float) -> None:
     release = tmp_path / "release"
-    extract_release(RELEASE, release, "node")
+    extract_release(PREVIOUS_RELEASE, release, "node")
     parameters = dataclasses.replace(
-        PARAMETERS, rules=RELEASE_PROTOCOL_VERSION, max_batch_bytes=1024 * 1024, block_interval_ms=300
+        PARAMETERS, rules=PREVIOUS_PROTOCOL_VERSION, max_batch_bytes=1024 * 1024, block_interval_ms=300
     )
     async with cluster(Material(tmp_path, others=["g0"], parameters=parameters, lease=PATIENT_LEASE)) as world:
         for node in world.nodes.values():
