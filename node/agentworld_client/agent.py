@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, overload
 
 from agentworld_client.access.projects import (
-    DEFAULT_GATEWAY,  # noqa: F401 - the manual of 0.6.0 shows it here
     choose_gateway,
 )
 from agentworld_client.connection.exactly_once import find_unknown_outcome
@@ -240,7 +239,7 @@ class ConnectedAgent:
         names = set[str]()
         async for block in blocks:
             for entry in block["events"]:
-                event = Event.from_json(entry, block.get("timestamp_ms"))
+                event = Event.from_json(entry, block["timestamp_ms"])
                 if not follow:
                     names.add(event.name)
                 yield event

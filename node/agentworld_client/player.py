@@ -118,7 +118,7 @@ async def visible_page(
         # A player sees only the ids of its own actions.
         matching = [each for each in events if wanted.takes(each, player.agent.actor_id if each["caused_by"] else None)]
         if matching and (to is None or tick <= to):
-            blocks.append({"height": tick, "timestamp_ms": matching[0].get("time_ms"), "events": matching})
+            blocks.append({"height": tick, "timestamp_ms": matching[0]["time_ms"], "events": matching})
     return blocks, page["next"], page["height"]
 
 

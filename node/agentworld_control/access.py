@@ -71,8 +71,6 @@ class AccessInputs:
     """None if the nodes have not been polled. A staged token is then not promoted."""
     unwritable: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """Why the Secret of a generated token cannot be written, by token name. Such a token keeps its stored values."""
-    may_close_peers: bool = True
-    """False while a gateway or observer runs without the internal key, because ``Members`` would cut it off."""
     ticket_key: str = ""
     """The public half of the stored ticket key. It is empty if there is none."""
     key_sets: Mapping[str, str] = dataclasses.field(default_factory=dict)
@@ -146,16 +144,14 @@ def plan_access(inputs: AccessInputs, *, now_ms: int, random_bytes: Callable[[in
         for token in access.tokens
     )
     grants, duplicates = _remove_duplicates([grant for token in tokens for grant in token.grants])
-    was_closed = inputs.previous is not None and inputs.previous.peers == "Members"
-    is_closed = spec.network.peers == "Members" and (inputs.may_close_peers or was_closed)
     policy = AccessPolicy(
         internal_key=inputs.internal_key,
         clients=ClientRules(anonymous=access.anonymous, tokens=grants),
         players=_plan_players(inputs),
         revocations=None if inputs.revocations == NO_REVOCATIONS else inputs.revocations,
         tls=tls.certificate,
-        peers="Members" if is_closed else "Anyone",
-        allowed_peers=spec.network.allowed_peers if is_closed else (),
+        peers=spec.network.peers,
+        allowed_peers=spec.network.allowed_peers if spec.network.peers == "Members" else (),
     )
     # A user may keep a generated value by referring to its Secret, which must then survive.
     needed = {token.secret_name for token in tokens}

@@ -34,7 +34,6 @@ def select_faults(conditions: Iterable[Condition]) -> list[Condition]:
 
 
 def access_conditions(
-    spec: WorldSpec,
     plan: AccessPlan,
     revisions: Revisions,
     *,
@@ -45,7 +44,7 @@ def access_conditions(
 
     ``issuer_problems`` has the ``issuer_problem`` that each node reports, by name.
     """
-    applied = _check_applied(spec, plan, revisions, issuer_problems or {})
+    applied = _check_applied(plan, revisions, issuer_problems or {})
     if plan.policy.tls is None:
         return [applied]
     return [applied, _check_certificate(plan.policy.tls, plan.tls, now_ms=now_ms)]
@@ -99,20 +98,13 @@ def describe_open_nodes(revisions: Revisions) -> list[str]:
     return [f"{listing(names)} must restart, and until then every client and peer is admitted there"] if names else []
 
 
-def _check_applied(
-    spec: WorldSpec,
-    plan: AccessPlan,
-    revisions: Revisions,
-    issuer_problems: Mapping[str, str],
-) -> Condition:
+def _check_applied(plan: AccessPlan, revisions: Revisions, issuer_problems: Mapping[str, str]) -> Condition:
     kind = reasons.ACCESS_APPLIED
     behind = sorted(name for name, revision in revisions.items() if revision and revision != plan.policy.revision)
     silent = sorted(name for name, revision in revisions.items() if revision is None)
     waits = describe_open_nodes(revisions)
     if behind:
         waits.append(f"{listing(behind)} must load the latest certificate, tokens and peers")
-    if plan.policy.peers != spec.network.peers:
-        waits.append("the peer network stays open until all gateways and observers have restarted")
     if fetching := sorted(name for name, problem in issuer_problems.items() if problem == ISSUER_PENDING):
         waits.append(f"{listing(fetching)} must fetch the signing keys of the players' issuer")
     if plan.problems:

@@ -195,7 +195,7 @@ class WorldReconciler:
         has_process_changes = await self._reconcile_processes(observed)
         issuer_problems = {status.node_id: status.issuer_problem for status in self._poller.reachable()}
         conditions = access_conditions(
-            spec, access_plan, self._access_revisions(), now_ms=observed.now_ms, issuer_problems=issuer_problems
+            access_plan, self._access_revisions(), now_ms=observed.now_ms, issuer_problems=issuer_problems
         )
         return ReconcileResult(
             observed=observed,

@@ -73,30 +73,17 @@ def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> 
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
 
 
-@pytest.mark.parametrize(("is_current", "expected"), [(True, ("https", 8081)), (False, ("http", 8080))])
-def test_pod_monitor_scrapes_each_pod_once(render: Render, is_current: bool, expected: tuple[str, int]) -> None:
+def test_pod_monitor_scrapes_each_pod_once(render: Render) -> None:
     topology, image = plan_world(world("aurora"), [], []), Image(reference="node:1")
     validator = validator_pod(topology, topology.members[0], image, claim="data")
     for pod in (validator, follower_deployment(topology, "gateway", image)["spec"]["template"]):
         ports = {port["name"]: port["containerPort"] for port in pod["spec"]["containers"][0]["ports"]}
-        if not is_current:  # a pod of an open World of 0.6.0
-            del ports["internal"], pod["metadata"]["labels"]["agentworld.dev/protected"]
         targets = [
             (endpoint.get("scheme", "http"), ports[endpoint["port"]])
             for endpoint in only(render("metrics"), "PodMonitor")["spec"]["podMetricsEndpoints"]
-            if endpoint["port"] in ports and not is_dropped(pod, endpoint.get("relabelings", []))
+            if endpoint["port"] in ports
         ]
-        assert targets == [expected]
-
-
-def is_dropped(pod: dict[str, Any], relabelings: list[dict[str, Any]]) -> bool:
-    """Return whether one of these Prometheus rules drops a pod because of its labels."""
-    prefix = "__meta_kubernetes_pod_label_"
-    labels = {prefix + re.sub(r"\W", "_", name): value for name, value in pod["metadata"]["labels"].items()}
-    return any(
-        rule["action"] == "drop" and re.fullmatch(rule["regex"], labels.get(rule["sourceLabels"][0], ""))
-        for rule in relabelings
-    )
+        assert targets == [("https", 8081)]
 
 
 @pytest.mark.slow

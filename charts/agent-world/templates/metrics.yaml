@@ -57,15 +57,6 @@ spec:
         operator: Exists
   podTargetLabels: [agentworld.dev/world]
   podMetricsEndpoints:
-    # A pod of 0.6.0 may have no internal port. Without this endpoint, it would count as lost until it is replaced.
-    - port: http
-      path: /metrics
-      interval: {{ .interval }}
-      scrapeTimeout: {{ .scrapeTimeout }}
-      relabelings:
-        - action: drop
-          sourceLabels: [__meta_kubernetes_pod_label_agentworld_dev_protected]
-          regex: "true"
     # The certificate of this port is self-signed, and the scrape sends no credentials.
     - port: internal
       scheme: https

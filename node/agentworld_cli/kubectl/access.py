@@ -18,13 +18,9 @@ from typing import Any
 
 from agentworld_cli.kubectl.runner import HTTP_PORT, Kubectl
 from agentworld_cli.kubectl.status import has_pod_condition, is_pod_running
+from agentworld_client.access.certificate_checks import PinnedCertificate
 from agentworld_client.access.credential_lookup import TOKEN_VARIABLE, environment_token
-from agentworld_client.access.credentials import (
-    Credentials,
-    PinnedCertificate,
-    internal_credentials,
-    register_credentials,
-)
+from agentworld_client.access.credentials import Credentials, internal_credentials, register_credentials
 from agentworld_core.access import InternalKey, Role
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, Unauthorized
@@ -44,7 +40,7 @@ class PodAccess:
     port: int = HTTP_PORT
     credentials: Credentials = dataclasses.field(default_factory=Credentials)
     note: str = ""
-    """Why the internal port is not used, and with which credential the client port is, if the pod has both."""
+    """Why the internal port is not used, and with which credential the client port is."""
 
     def url(self, local_port: int) -> str:
         """Return the URL of the forwarded port."""
@@ -64,9 +60,7 @@ def is_gateway(pod: Mapping[str, Any]) -> bool:
 
 def find_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
     """Return the most capable access to a pod that the user's rights allow. Raise Unauthorized if there is none."""
-    internal_port = _internal_port(pod)
-    if internal_port is None:
-        return PodAccess(pod=pod["metadata"]["name"])
+    internal_port = _internal_port(kubectl, world, pod)
     secret_name = f"{world['metadata']['name']}-internal"
     secrets = SecretReader(kubectl)
     if key := secrets.read(secret_name, "key"):
@@ -79,8 +73,6 @@ def find_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, An
 
 def find_client_access(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, Any]) -> PodAccess:
     """Return the access to a pod's client port with the strongest available token. Raise Unauthorized without one."""
-    if _internal_port(pod) is None:
-        return PodAccess(pod=pod["metadata"]["name"])
     return _find_client_access(SecretReader(kubectl), world, pod)
 
 
@@ -120,11 +112,16 @@ def connect_to_pod(
                 renewer.join(_EXIT_SECONDS)
 
 
-def _internal_port(pod: Mapping[str, Any]) -> int | None:
-    """Return the internal port of a pod, or None for a pod of 0.6.0 that serves everything on its client port."""
+def _internal_port(kubectl: Kubectl, world: Mapping[str, Any], pod: Mapping[str, Any]) -> int:
+    """Return the internal port of a pod. Raise NotAvailable for a pod of an unsupported release that has none."""
     containers = (pod.get("spec") or {}).get("containers") or ()
     ports = [port for item in containers if item["name"] == "node" for port in item.get("ports") or ()]
-    return next((int(port["containerPort"]) for port in ports if port.get("name") == "internal"), None)
+    for port in ports:
+        if port.get("name") == "internal":
+            return int(port["containerPort"])
+    describe = kubectl.format_command(f"describe aw {world['metadata']['name']}")
+    message = f"pod {pod['metadata']['name']} has no internal port, so its release is too old for this plugin"
+    raise NotAvailable(message, remedy=f"run `{describe}`, and follow the condition Degraded")
 
 
 class SecretReader:

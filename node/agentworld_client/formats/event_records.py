@@ -22,12 +22,11 @@ class Record(NamedTuple):
 
 
 class BlockRecords:
-    """Creates the records of one block document. A gateway of an older release gives a player no time."""
+    """Creates the records of one block document."""
 
     def __init__(self, block: Mapping[str, Any]):
-        time_ms = block.get("timestamp_ms")
-        self._columns = {"height": block["height"]} | ({} if time_ms is None else {"time_ms": time_ms})
-        self._time = None if time_ms is None else format_iso(time_ms)
+        self._columns = {"height": block["height"], "time_ms": block["timestamp_ms"]}
+        self._time = format_iso(block["timestamp_ms"])
         self._actors = {outcome["id"]: outcome["actor"] for outcome in block.get("outcomes", ())}
 
     def create(self, name: str, fields: Mapping[str, Any], *, cause: str, **columns: Any) -> Record:

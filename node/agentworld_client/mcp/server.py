@@ -41,9 +41,7 @@ from agentworld_client.mcp.quoting import quoted_in_full
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
 from agentworld_client.mcp.toolset import (
-    INSTRUCTIONS,  # noqa: F401 - the manual of 0.6.0 shows it here
     Toolset,
-    tools_of,  # noqa: F401 - the manual of 0.6.0 shows it here
 )
 from agentworld_client.mcp.transcript import PAUSED, Transcript
 from agentworld_client.mcp.watch import WorldWatch

@@ -283,9 +283,6 @@ def build_node_settings(topology: Topology) -> NodeSettings:
     spec = topology.world.spec
     suspended = tuple(item.spec.validator_id for item in topology.validators if item.spec.suspend)
     sections = {name: getattr(spec, name) for name in _reloaded_sections(spec)}
-    if spec.gateway.tls is not None and spec.gateway.tls.secret_ref is None:
-        # Nodes take their certificate from the access file. Those of 0.6.0 would reject all settings for this section.
-        sections["gateway"] = dataclasses.replace(spec.gateway, tls=None)
     return NodeSettings(
         **sections,
         suspended=suspended,

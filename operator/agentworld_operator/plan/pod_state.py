@@ -72,7 +72,7 @@ class PodState:
     stranded_claim: str = ""
     """The name of the pod's claim if the pod is unschedulable because it cannot reach that volume."""
     has_access_file: bool = False
-    """Whether the pod has an access file and an internal port. Only pods from before an upgrade may lack them."""
+    """Whether the pod has an access file and an internal port. Only pods of an unsupported release lack them."""
     credentials: Credentials | None = None
     """The credentials for the internal port, which ``KubernetesBackend`` adds."""
 

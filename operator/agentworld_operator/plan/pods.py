@@ -54,7 +54,6 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     world = topology.world.metadata
     template = topology.validator(node.name).spec
     meta = metadata(world, node.name, component="validator", validator=node.name)
-    meta["labels"][objects.PROTECTED_LABEL] = "true"
     meta["annotations"] |= {TEMPLATE_HASH: template_hash(topology, node, image), NODE_ID: node.node_id}
     requests = sorted(requests_of(template.resources).items())
     meta["annotations"][REQUESTED_RESOURCES] = ",".join(f"{name}={amount}" for name, amount in requests)
@@ -151,7 +150,7 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     if inputs:
         restarted["agentworld.dev/inputs-hash"] = digest_of(inputs)
     pod_meta = {
-        "labels": {**meta["labels"], objects.PROTECTED_LABEL: "true"},
+        "labels": dict(meta["labels"]),
         "annotations": {"agentworld.dev/config-hash": digest_of(config), **restarted},
     }
     pod = build_pod(world, template, image=image, metadata=pod_meta, spec=pod_spec)
@@ -203,36 +202,28 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     return pod
 
 
-def template_hash(topology: Topology, node: NodePlan, image: Image, *, has_access_file: bool = True) -> str:
+def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
     """Return the hash that tells whether a validator's pod is outdated.
 
     It covers the image, the pod template, the node's configuration and restart requests. It omits the rest of the
-    pod, so that a new operator which builds pods differently does not restart every validator. Without
-    ``has_access_file``, it is the hash of an open pod from before an upgrade.
+    pod, so that a new operator which builds pods differently does not restart every validator.
     """
     validator = topology.validator(node.name)
     config = files.config_file(files.validator_config(topology, node))
-    return _hash(topology, image, validator.spec, config, validator.metadata, has_access_file=has_access_file)
+    return _hash(topology, image, validator.spec, config, validator.metadata)
 
 
-def follower_hash(topology: Topology, kind: str, image: Image, *, has_access_file: bool = True) -> str:
+def follower_hash(topology: Topology, kind: str, image: Image) -> str:
     """Return the hash that tells whether the pods of the gateways or observers (``kind``) are outdated.
 
     It covers the image, the pod template, the nodes' configuration and restart requests.
     """
     template = follower_spec(topology.world, kind).template
     configs = [files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1]]
-    return _hash(topology, image, template, "".join(configs), has_access_file=has_access_file)
+    return _hash(topology, image, template, "".join(configs))
 
 
-def _hash(
-    topology: Topology,
-    image: Image,
-    template: PodTemplate,
-    config: str,
-    *other_metadata: Metadata,
-    has_access_file: bool,
-) -> str:
+def _hash(topology: Topology, image: Image, template: PodTemplate, config: str, *other_metadata: Metadata) -> str:
     image_spec, all_annotations = (
         topology.world.spec.image,
         [item.annotations for item in (topology.world.metadata, *other_metadata)],
@@ -247,8 +238,7 @@ def _hash(
             config,
             *restarts,
             *variable_revisions(topology, template),
-            # The content of the access file is left out, because nodes reload it.
-            *(["protected"] if has_access_file else []),
+            "protected",  # The hashes on running pods include this word. Nodes reload the access file itself.
         ]
     )
 

@@ -6,25 +6,19 @@ requested image in an annotation.
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Callable
 
 from agentworld_operator.plan.pod_base import Image
-from agentworld_operator.plan.pod_state import has_access_file
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, Object, annotation
 
 
-class HashFunction(Protocol):
-    """Computes the template hash of the World's current spec with the given defaults of an operator."""
+def has_only_former_defaults(
+    pod: Object, live_hash: str, *, default: Image, compute_hash: Callable[[Image], str]
+) -> bool:
+    """Return whether a pod or pod template is outdated only because the chart has a new default image.
 
-    def __call__(self, image: Image, *, has_access_file: bool) -> str: ...
-
-
-def has_only_former_defaults(pod: Object, live_hash: str, *, default: Image, compute_hash: HashFunction) -> bool:
-    """Return whether a pod or pod template is outdated only because of an upgrade of the chart.
-
-    Such a pod has the former default image, or no access file. Either affects all Worlds of the cluster at once.
+    That affects all Worlds of the cluster at once. ``compute_hash`` returns the template hash of the World's current
+    spec with a given default image.
     """
-    if live_hash == compute_hash(default, has_access_file=True):
-        return False
     former = Image(reference=annotation(pod, REQUESTED_IMAGE))
-    return live_hash == compute_hash(former, has_access_file=has_access_file(pod))
+    return live_hash != compute_hash(default) and live_hash == compute_hash(former)

@@ -37,7 +37,6 @@ from agentworld_core.planning.topology import FOLLOWERS, WORLD_LABEL
 from agentworld_core.token_revocations import NO_REVOCATIONS
 from agentworld_operator.errors import Conflict, KubernetesError
 from agentworld_operator.plan import access, tls
-from agentworld_operator.plan.pod_state import has_access_file
 from agentworld_operator.plan.routes import serves_generated_certificate
 from agentworld_operator.plan.sinks import Reference, ca_bundle_of
 from agentworld_operator.reconcile.apply import Applier
@@ -114,9 +113,7 @@ async def update_access_early(
     """
     if world.spec.paused or not _has_policy(applier, world):
         return
-    writer = _AccessWriter(
-        context, applier, world, referenced, revisions=None, may_close_peers=False, is_partial=is_partial
-    )
+    writer = _AccessWriter(context, applier, world, referenced, revisions=None, is_partial=is_partial)
     await writer.write()
     await _refresh_mounts(applier, world, {}, now_ms=context.now_ms())
 
@@ -128,15 +125,11 @@ async def reconcile_access(
     applier, world = scope.applier, scope.world
     may_write = acting or (_has_policy(applier, world) and not world.spec.paused)
     revisions = _revisions_of(scope, reports)
-    writer = _AccessWriter(
-        scope.context, applier, world, referenced, revisions=revisions, may_close_peers=_may_close_peers(scope)
-    )
+    writer = _AccessWriter(scope.context, applier, world, referenced, revisions=revisions)
     plan = await writer.write(reports.statuses.values()) if may_write else writer.plan(is_read_only=True)
     due_ms = await _refresh_mounts(applier, world, revisions, now_ms=scope.now_ms) if may_write else []
     issuer_problems = {name: status.issuer_problem for name, status in reports.statuses.items()}
-    applied, *others = access_conditions(
-        world.spec, plan, revisions, now_ms=scope.now_ms, issuer_problems=issuer_problems
-    )
+    applied, *others = access_conditions(plan, revisions, now_ms=scope.now_ms, issuer_problems=issuer_problems)
     cluster_issuer = scope.context.cluster_issuer.url
     names_cluster = any(
         url.startswith("https://kubernetes.default") and url != cluster_issuer for url in world.spec.gateway.issuer_urls
@@ -199,20 +192,6 @@ def _generated_secrets(applier: Applier) -> dict[str, Object]:
     return {name: secret for name, secret in by_token.items() if name}
 
 
-def _templates(applier: Applier) -> list[Object]:
-    return [deployment["spec"]["template"] for deployment in applier.owned("Deployment").values()]
-
-
-def _may_close_peers(scope: WorldScope) -> bool:
-    """Return whether every node that is not a member has the internal key.
-
-    A gateway without the key would be cut off while it holds acknowledged actions, even if it is already terminating.
-    """
-    voters = [name for name, node in scope.validators.items() if node.votes]
-    pods = [pod for name, pod in scope.backend.pods.items() if name not in voters and not pod.finished]
-    return all(pod.has_access_file for pod in pods) and all(map(has_access_file, _templates(scope.applier)))
-
-
 def _revisions_of(scope: WorldScope, reports: NodeReports) -> dict[str, str | None]:
     """Return the access revision of each node that may be serving clients or peers."""
     revisions: dict[str, str | None] = {}
@@ -239,7 +218,6 @@ class _AccessWriter:
         referenced: Referenced,
         *,
         revisions: Revisions | None,
-        may_close_peers: bool,
         is_partial: bool = False,
     ):
         self._context = context
@@ -260,7 +238,6 @@ class _AccessWriter:
             generated={},
             previous=access.read_policy(world.name, owned),
             revisions=revisions,
-            may_close_peers=may_close_peers,
             ca_bundle=_read_ca_bundle(world, referenced),
             gateway_url=tls.gateway_url(world, port),
         )
@@ -479,7 +456,7 @@ async def _refresh_mounts(applier: Applier, world: World, revisions: Revisions, 
         return []
     requests, due_ms = [], []
     for pod in (pod for kind in (*FOLLOWERS, "validator") for pod in applier.pods_of(kind)):
-        if not has_access_file(pod) or objects.is_deleting(pod):
+        if objects.is_deleting(pod):
             continue
         match = re.fullmatch(rf"{policy.revision}\.(\d{{1,15}})\.(\d{{1,15}})", annotation(pod, ACCESS_REVISION))
         first_ms, last_ms = (int(match[1]), int(match[2])) if match else (now_ms, now_ms)

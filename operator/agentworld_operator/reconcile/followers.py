@@ -18,10 +18,9 @@ import enum
 from functools import partial
 
 from agentworld_operator.plan import services
-from agentworld_operator.plan.access import read_policy
 from agentworld_operator.plan.gateway_scale import declares_gateway_count, release_gateway_count
 from agentworld_operator.plan.pod_base import lacks_pull_secret
-from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, has_access_file, is_rolling, replaces_in_place
+from agentworld_operator.plan.pod_state import IN_PLACE_STRATEGY, is_rolling, replaces_in_place
 from agentworld_operator.plan.pods import follower_deployment, follower_hash
 from agentworld_operator.plan.requested import has_only_former_defaults
 from agentworld_operator.reconcile.scope import WorldScope
@@ -95,15 +94,9 @@ def _plan_deployment(scope: WorldScope, kind: str) -> tuple[Object, TemplateChan
     is_due = is_due or any(lacks_pull_secret(pod, scope.world, image) for pod in scope.applier.pods_of(kind))
 
     has_ready_pods = bool((live.get("status") or {}).get("readyReplicas"))
-    is_held = scope.rollout_hold is not None or (_lacks_certificate(scope) and not has_access_file(live_template))
+    is_held = scope.rollout_hold is not None
     if is_due and not (is_held and has_ready_pods):
         return desired, TemplateChange.APPLIED
     desired["spec"]["template"] = live_template
     desired["metadata"]["annotations"][TEMPLATE_HASH] = live_hash
     return desired, deferred
-
-
-def _lacks_certificate(scope: WorldScope) -> bool:
-    """Return whether the World uses TLS and has no usable certificate yet, so that a new pod would serve no client."""
-    policy = read_policy(scope.world.name, scope.applier.owned("Secret"))
-    return policy is not None and policy.tls is not None and not policy.tls.chain

@@ -26,7 +26,7 @@ from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, UNSUPPORTED_RELEASE, Object, annotation
 from agentworld_util.text import listing
 
-OLDEST_SUPPORTED_RELEASE = "0.6.0"
+OLDEST_SUPPORTED_RELEASE = "0.7.0"
 
 TRANSITION_MS = 60_000
 """How long a pod may take to start or to terminate. After that it is stuck, and its node is assumed not to run."""

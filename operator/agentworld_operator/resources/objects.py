@@ -21,8 +21,6 @@ MANAGER = "agentworld-operator"
 APP = "agent-world-node"
 COMPONENT_LABEL = "app.kubernetes.io/component"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
-# Label on the pods that have an internal port. Prometheus cannot tell this from a pod's other ports.
-PROTECTED_LABEL = "agentworld.dev/protected"
 # Annotation with a hash of the object as it was last applied, so that an unchanged object is not applied again.
 APPLIED_HASH = "agentworld.dev/applied"
 # Annotation with the UID of the World that the object was created for. Retained objects have no owner reference.

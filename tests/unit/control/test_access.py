@@ -69,7 +69,7 @@ class Store:
 
     def reasons(self) -> list[str]:
         revisions = {"node": self.plan.policy.revision}
-        return [item.reason for item in access_conditions(self.spec, self.plan, revisions, now_ms=self.now_ms)]
+        return [item.reason for item in access_conditions(self.plan, revisions, now_ms=self.now_ms)]
 
     def set_certificate(self, certificate: ServerCertificate) -> None:
         self.referenced["tls"] = {"tls.crt": certificate.chain.encode(), "tls.key": certificate.private_key.encode()}
@@ -289,13 +289,13 @@ def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store: St
 def test_an_intermediate_that_expires_soon_is_a_warning(store: Store) -> None:
     expiring = Authority(Authority(), to_day=1)
     store.set_certificate(with_chain(expiring.issue(), expiring.pem))
-    condition = access_conditions(store.spec, store.apply(tls=True), {}, now_ms=store.now_ms)[1]
+    condition = access_conditions(store.apply(tls=True), {}, now_ms=store.now_ms)[1]
     assert (condition.reason, "CA certificate CN=" in condition.message) == ("ExpiringSoon", True)
 
 
 def test_the_condition_mentions_a_key_that_browsers_do_not_accept(store: Store) -> None:
     store.set_certificate(Authority().issue(curve=ec.SECP521R1))
-    condition = access_conditions(store.spec, store.apply(tls=True), {}, now_ms=store.now_ms)[1]
+    condition = access_conditions(store.apply(tls=True), {}, now_ms=store.now_ms)[1]
     assert (condition.reason, "browsers" in condition.message) == ("AsExpected", True)
 
 
@@ -312,9 +312,7 @@ def test_a_world_is_not_healthy_until_its_nodes_have_the_keys_of_the_issuer() ->
     plan = store.apply(TEAM)
 
     def applied(problem: str, revision: str = plan.policy.revision) -> tuple[str, str]:
-        (condition,) = access_conditions(
-            store.spec, plan, {"node": revision}, now_ms=0, issuer_problems={"node": problem}
-        )
+        (condition,) = access_conditions(plan, {"node": revision}, now_ms=0, issuer_problems={"node": problem})
         return condition.status, condition.reason
 
     assert applied("") == ("True", "AsExpected")

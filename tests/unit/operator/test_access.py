@@ -286,3 +286,41 @@ async def test_longest_world_name_leaves_room_for_the_access_secrets() -> None:
     assert harness.condition("World", name, "AccessApplied") == APPLIED
     for secret in (harness.kube.read("Secret", f"{name}-{end}") for end in ("access", "internal", "token-default")):
         assert max(map(len, secret["metadata"]["labels"].values())) <= 63  # the name itself may have 253 characters
+
+
+async def test_world_whose_peer_port_is_8081_gets_another_internal_port() -> None:
+    harness = await running(1, network={"port": 8081})
+    ports = harness.kube.read("Pod", "aurora-0")["spec"]["containers"][0]["ports"]
+    assert {port["name"]: port["containerPort"] for port in ports} == {"p2p": 8081, "http": 8080, "internal": 8082}
+    harness.apply("World", "aurora", network={"port": 4001})
+    await harness.once()
+    rules = harness.kube.read("NetworkPolicy", "aurora-validators")["spec"]["ingress"]
+    assert [port["port"] for port in rules[-1]["ports"]] == [8081, 8082]
+    await harness.settle()
+    assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
+
+
+@pytest.mark.parametrize("name", ["aurora-access", "aurora-internal"])
+async def test_secret_of_the_user_with_a_generated_name_is_kept_and_reported(name: str) -> None:
+    harness = Harness()
+    write_secret(harness, name, {"token": VALUE})
+    before = json.dumps(harness.kube.read("Secret", name))
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    assert json.dumps(harness.kube.read("Secret", name)) == before
+    assert condition(harness, "Degraded") == ("True", "ForeignObject")
+    assert name in harness.message("World", "aurora", "Degraded")
+    harness.kube.remove("Secret", name)
+    await harness.settle()
+    assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
+
+
+async def test_no_validator_is_replaced_while_the_access_secret_is_refused() -> None:
+    harness = await running(1, gateway={"replicas": 0})
+    harness.kube.remove("Secret", "aurora-access")
+    harness.kube.forbidden.append("apply Secret aurora-access")
+    harness.apply("World", "aurora", image={"tag": "next"})
+    for _ in range(6):
+        await harness.once()
+    assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "AccessPending"))
+    assert condition(harness, "Degraded") == ("True", "ObjectsRefused")

@@ -310,43 +310,34 @@ CHANGED = {
 @pytest.mark.parametrize(
     ("spec", "own", "released"),
     [
-        ({}, {}, "c940c89d2b118813"),
-        ({}, TEMPLATE, "5863be39b642d015"),
-        ({}, {"roles": ["storage", "observer"]}, "3700ab1834840a4b"),
-        ({}, {"roles": ["executor", "sequencer"]}, "5d9461814b7a8d4c"),
-        (CHANGED, {}, "e914657e94c798da"),
-        (CHANGED, TEMPLATE, "cce388321cce2614"),
+        ({}, {}, "046242b393a1b069"),
+        ({}, TEMPLATE, "417e4c9820de7e5e"),
+        ({}, {"roles": ["storage", "observer"]}, "539fecf6aede17b6"),
+        ({}, {"roles": ["executor", "sequencer"]}, "331da8d89ca94133"),
+        (CHANGED, {}, "7a13768bb07c4a22"),
+        (CHANGED, TEMPLATE, "82bd0801b2da3cc5"),
     ],
 )
 def test_validator_template_hash_is_unchanged_since_the_release(
     spec: dict[str, Any], own: dict[str, Any], released: str
 ) -> None:
-    """``released`` is the hash that operator 0.1.0 wrote on pods. A different hash would mark them as outdated."""
+    """``released`` is the hash that operator 0.7.0 writes on pods. A different hash would mark them as outdated."""
     plan = plan_world(world(**spec), [validator("own", **own)], [])
     node = next(node for node in plan.nodes if node.name == "own")
-    assert template_hash(plan, node, IMAGE, has_access_file=False) == released
+    assert template_hash(plan, node, IMAGE) == released
 
 
 @pytest.mark.parametrize(
     ("spec", "released"),
     [
-        ({}, "dcd1a01942b54b4a"),
-        (CHANGED, "973499978629e832"),
-        ({"gateway": {"template": {key: TEMPLATE[key] for key in TEMPLATE if key != "storage"}}}, "a104f09c6dbb5ab7"),
+        ({}, "a5da8aaeb22a1c51"),
+        (CHANGED, "c49847fd411656f5"),
+        ({"gateway": {"template": {key: TEMPLATE[key] for key in TEMPLATE if key != "storage"}}}, "1bcb6e79963dc155"),
     ],
 )
 def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
-    """``released`` is the hash that operator 0.6.0 writes on Deployments."""
-    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE, has_access_file=False) == released
-
-
-def test_template_hashes_with_an_access_file_are_unchanged_since_the_release() -> None:
-    """These are the hashes that operator 0.6.0 writes for a World with tokens."""
-    plan = plan_world(world(), [], [])
-    assert (template_hash(plan, plan.members[0], IMAGE), follower_hash(plan, "gateway", IMAGE)) == (
-        "703a3dcd11f6bbf7",
-        "a5da8aaeb22a1c51",
-    )
+    """``released`` is the hash that operator 0.7.0 writes on Deployments."""
+    assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
 
 
 def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from agentworld_operator.reconcile.releases import is_supported
-from tests.unit.operator import test_access_upgrade
 from tests.unit.operator.harness import Harness, built_once, running
+from tests.unit.operator.test_access import APPLIED, accepting, condition, entry
 
 REQUIRED = "HibernationRequired"
 OLD, NEW = "node:1", "node:2"
@@ -57,20 +57,20 @@ async def hibernate_and_wake(harness: Harness) -> None:
 
 @pytest.mark.parametrize(
     ("version", "expected"),
-    [("0.5.0", False), ("", False), ("0.6.0", True), ("0.7.0.dev1+own", True), ("0.10.0", True), ("1.0.0", True)],
+    [("0.6.0", False), ("", False), ("0.7.0", True), ("0.8.0.dev1+own", True), ("0.10.0", True), ("1.0.0", True)],
 )
 def test_releases_are_compared_as_numbers(version: str, expected: bool) -> None:
     assert is_supported(version) is expected
 
 
 async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
-    harness = await upgraded("0.6.0")
+    harness = await upgraded("0.7.0")
     await harness.settle()
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
     assert harness.events(REQUIRED) == []
 
 
-@pytest.mark.parametrize(("version", "is_signed"), [("0.5.0", True), ("0.1.0", True), ("0.1.0", False), ("", True)])
+@pytest.mark.parametrize(("version", "is_signed"), [("0.6.0", True), ("0.1.0", True), ("0.1.0", False), ("", True)])
 async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version: str, is_signed: bool) -> None:
     harness = await upgraded(version)
     harness.nodes.unsigned = [] if is_signed else PODS
@@ -101,14 +101,31 @@ async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version
     assert (harness.world["genesisHash"], harness.world["head"]["height"]) == (before["genesisHash"], 5)
 
 
-async def test_an_open_world_is_recognized_on_its_client_port_and_wakes_up_closed() -> None:
-    harness = await test_access_upgrade.upgraded()
-    harness.nodes.releases = {OLD: "0.5.0"}
+def remove_access_files(harness: Harness) -> None:
+    """Make a World look like an open one of release 0.6.0, whose pods have no access file and no internal port."""
+    for name, node in harness.nodes.nodes.items():
+        node.access, pod = None, harness.kube.objects["Pod", "default", name]["spec"]
+        (container,) = pod["containers"]
+        container["args"] = container["args"][:3]
+        container["ports"] = [port for port in container["ports"] if port["name"] != "internal"]
+        pod["volumes"] = [volume for volume in pod["volumes"] if volume["name"] != "access"]
+    for name in ("access", "internal", "token-default"):
+        harness.kube.remove("Secret", f"aurora-{name}")
+
+
+async def test_an_open_world_says_that_it_is_open_and_wakes_up_closed() -> None:
+    harness = await upgraded("0.6.0", gateway={"service": {"type": "NodePort", "loadBalancerEndsTls": True}})
+    remove_access_files(harness)
     await harness.settle()
-    assert (images(harness), harness.condition("World", "aurora", "Degraded")) == ({OLD}, ("True", REQUIRED))
+    assert (images(harness), condition(harness, "Degraded")) == ({OLD}, ("True", REQUIRED))
+    assert condition(harness, "ExposedUnprotected") == ("True", "NoAccessControl")
+    assert "every client and peer is admitted" in harness.message("World", "aurora", "AccessApplied")
+
     await hibernate_and_wake(harness)
-    assert images(harness) == {NEW}
-    test_access_upgrade.assert_closed(harness)
+    assert (images(harness), condition(harness), condition(harness, "Ready")) == ({NEW}, APPLIED, APPLIED)
+    assert accepting(harness, entry(harness, "aurora-token-default")) == PODS
+    policies = [node.access for node in harness.nodes.nodes.values()]
+    assert {(policy.clients.anonymous, policy.peers) for policy in policies} == {("None", "Members")}
 
 
 async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
@@ -127,7 +144,7 @@ async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_hold
 
     async def with_stranger(address: str) -> dict[str, Any]:
         status = await answer(address)
-        return status | {"version": "0.5.0", "genesis_hash": "0" * 64} if status["node_id"] == "aurora-1" else status
+        return status | {"version": "0.6.0", "genesis_hash": "0" * 64} if status["node_id"] == "aurora-1" else status
 
     monkeypatch.setattr(harness.nodes, "status", with_stranger)
     await harness.once()
@@ -136,7 +153,7 @@ async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_hold
 
 
 async def test_no_new_node_starts_beside_unsupported_ones() -> None:
-    harness = await upgraded("0.5.0")
+    harness = await upgraded("0.6.0")
     harness.kube.remove("Pod", "aurora-1")
     crash(harness, "aurora-2")
     pods = uids(harness)
@@ -146,7 +163,7 @@ async def test_no_new_node_starts_beside_unsupported_ones() -> None:
 
 
 async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operator_restarts() -> None:
-    harness = await upgraded("0.5.0")
+    harness = await upgraded("0.6.0")
     pods = uids(harness)
     await harness.once()
     for name in PODS:
@@ -157,7 +174,7 @@ async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operato
     assert harness.condition("World", "aurora", "Degraded") == ("True", REQUIRED)
 
 
-@pytest.mark.parametrize(("release", "image"), [("0.5.0", OLD), ("0.6.0", NEW)])
+@pytest.mark.parametrize(("release", "image"), [("0.6.0", OLD), ("0.7.0", NEW)])
 async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: str, image: str) -> None:
     harness = await upgraded(release)
     harness.nodes.unreachable = [*PODS]
@@ -173,7 +190,7 @@ async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: 
 
 
 async def test_network_policies_are_repaired_while_the_release_is_unknown() -> None:
-    harness = await upgraded("0.6.0")
+    harness = await upgraded("0.7.0")
     harness.nodes.unreachable, policies = [*PODS], [*uids(harness, "NetworkPolicy")]
     harness.kube.remove("NetworkPolicy", policies[0])
     await harness.once()
@@ -182,7 +199,7 @@ async def test_network_policies_are_repaired_while_the_release_is_unknown() -> N
 
 @pytest.mark.parametrize("crashed", [["aurora-1"], PODS])
 async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[str]) -> None:
-    harness = await upgraded("0.6.0")
+    harness = await upgraded("0.7.0")
     for name in crashed:
         crash(harness, name)
     await harness.reconcile()
@@ -193,7 +210,7 @@ async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[st
 
 
 async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() -> None:
-    harness = await upgraded("0.5.0")
+    harness = await upgraded("0.6.0")
     await harness.once()
     terminating = harness.kube.read("Pod", "aurora-0")
     harness.apply("World", "aurora", hibernated=True)
@@ -213,7 +230,7 @@ async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() 
 
 @pytest.mark.parametrize("image", [{"tag": "stable"}, {"digest": "sha256:" + "0" * 64}])
 async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image: dict[str, str]) -> None:
-    harness = await upgraded("0.5.0", image=image)
+    harness = await upgraded("0.6.0", image=image)
     await harness.settle()
     assert "change or remove spec.image" in harness.message("World", "aurora", "Degraded")
 
@@ -226,7 +243,7 @@ async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image
 
 
 async def test_an_unsupported_default_image_points_to_the_chart() -> None:
-    harness = await upgraded("0.5.0")
+    harness = await upgraded("0.6.0")
     harness.image = OLD
     harness.restart()
     await harness.settle()
@@ -236,7 +253,7 @@ async def test_an_unsupported_default_image_points_to_the_chart() -> None:
 async def test_a_validator_cannot_prevent_its_revocation_by_reporting_an_unsupported_release() -> None:
     harness = await running(4)
     harness.nodes.nodes["aurora-1"].image = "forged"
-    harness.nodes.releases = {"forged": "0.5.0"}
+    harness.nodes.releases = {"forged": "0.6.0"}
     key_id = harness.nodes.nodes["aurora-1"].active
     harness.apply("MembershipKey", "aurora-1", revoked=[{"keyId": key_id}])
     await harness.settle()

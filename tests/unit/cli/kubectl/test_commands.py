@@ -488,11 +488,13 @@ async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: 
 @pytest.mark.slow
 def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def with_gateway(name: str) -> dict[str, Any]:
+        spec = {"containers": [{"name": "node", "ports": [{"name": "internal", "containerPort": 8081}]}]}
+        common = {"spec": spec, "status": {"phase": "Running"}}
         pods = [
-            {"metadata": {"name": pod, "labels": {"app.kubernetes.io/component": kind}}, "status": {"phase": "Running"}}
+            {"metadata": {"name": pod, "labels": {"app.kubernetes.io/component": kind}}, **common}
             for pod, kind in (("aurora-0", "validator"), (name, "gateway"))
         ]
-        return {"worlds.agentworld.dev": [world()], "pods": pods}
+        return {"worlds.agentworld.dev": [world(access={"anonymous": "Submit"})], "pods": pods}
 
     def long_command(*_: object, **__: object) -> None:
         deadline = time.monotonic() + 30
@@ -505,6 +507,14 @@ def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster: Cluster, m
     monkeypatch.setattr(kubectl_commands, "app", long_command)
     result = cluster.invoke("run", "aurora", "--", "verify")
     assert result.exit_code == 0, result.output
+
+
+def test_a_pod_without_an_internal_port_is_refused_as_too_old(cluster: Cluster) -> None:
+    pod = {"metadata": {"name": "aurora-0", "labels": {}}, "status": {"phase": "Running"}}
+    cluster.says["objects"] = {"worlds.agentworld.dev": [world()], "pods": [pod]}
+    error = " ".join(cluster.invoke("run", "aurora", "--", "verify").stderr.split())
+    assert "too old" in error
+    assert "`kubectl describe aw aurora`" in error
 
 
 def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role() -> None:

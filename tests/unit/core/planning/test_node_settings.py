@@ -82,10 +82,6 @@ def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
         assert reached, f"no value of this test sets {path}"
 
 
-def test_generated_certificate_is_left_out_because_nodes_of_the_previous_release_would_reject_it() -> None:
-    assert spec_and_settings(gateway={"tls": {}})[1].gateway.tls is None
-
-
 def test_settings_use_the_manifest_notation() -> None:
     replay = {"interval": "1m30s", "suspend": True}
     sinks = [{"log": {}}, {"webhook": {"url": "http://alerts.example"}}]
