@@ -143,6 +143,9 @@ async def test_the_operator_keeps_the_generated_credentials_and_the_pods(
     harness.kube.version = harness.kube._uid = max(int(obj["metadata"]["resourceVersion"]) for obj in objects.values())
     harness.kube.objects.update(copy.deepcopy(objects))
     harness.now_ms = stored["now_ms"]
+    for kind, _, name in objects:
+        if kind == "Deployment":  # the fake controller replaces a pod whose template it does not know
+            harness.nodes.templates[f"{name}-0"] = objects[kind, "default", name]["spec"]["template"]
     await harness.settle()
 
     assert harness.world["phase"] == "Ready", harness.world["conditions"]

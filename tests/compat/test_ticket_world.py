@@ -24,6 +24,11 @@ from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RE
 from tests.integration.buckets import SECRET, serving
 
 PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7, RELEASE_8: 8}
+ADDED_BY_THE_COMMAND = {
+    *("engine", "genesis_pinned", "state_root_pinned", "whole_history"),
+    *("seed", "seed_inherited", "origin", "initial_rows"),
+}
+"""The keys of ``verify -o json`` that describe the machine, or that the verifier's own report lacks."""
 
 
 @pytest.fixture(params=PROTOCOL_VERSIONS, ids=lambda directory: directory.name)
@@ -47,11 +52,11 @@ def read_keys(world: Path) -> list[bytes]:
     return [keys.load(world / f"keys/{name}/g1.pem").public_key for name in ("pond-0", "pond-governance")]
 
 
-async def check_tuples_order_and_clock(team: GatewayClient, recorded_height: int) -> None:
+async def check_tuples_order_and_clock(team: GatewayClient) -> None:
     boats = (await team.module_state("pond"))["boats"]
     assert [(name, type(entry)) for name, entry in boats.items()] == [("zeelandia", tuple), ("ark", tuple)]
     assert repr((await team.rows("pond", "berths"))["ark"]) == "{'position': (3, 4), 'by': 'bob'}"
-    batches = [bundle.batch for bundle in await team.blocks(1, limit=recorded_height)]
+    batches = [bundle.batch for bundle in await team.blocks(1)]
     assert max(batch.stopped_ms for batch in batches) >= 15_000, "the recording must have an outage"
 
 
@@ -64,7 +69,9 @@ async def test_data_directory_is_intact_and_replays_with_the_same_report(
     report = await Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache()).verify(source)
     source.close()
     assert genesis.parameters.rules == PROTOCOL_VERSIONS[recording]
-    assert json.loads(json.dumps(report.as_dict())).items() >= recorded.items()
+    expected = {key: value for key, value in recorded.items() if key not in ADDED_BY_THE_COMMAND}
+    replayed = json.loads(json.dumps(report.as_dict()))
+    assert {key: replayed[key] for key in expected} == expected
     assert check(unpacked / "world/nodes/pond-0/data").is_intact
 
 
@@ -105,7 +112,7 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(
                 catches[name] += stock
             assert await team.rows("pond", "catches") == catches
             if PROTOCOL_VERSIONS[recording] >= 8:
-                await check_tuples_order_and_clock(team, recorded["height"])
+                await check_tuples_order_and_clock(team)
 
 
 @pytest.mark.slow
