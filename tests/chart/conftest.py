@@ -35,8 +35,12 @@ def render(helm: Helm) -> Render:
 
 @pytest.fixture(scope="session")
 def api(toolset: Toolset, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    """An API server with our CRDs. It starts once for each version."""
+    """An API server with our CRDs, which starts once for each version.
+
+    Its Services have only IPv6 addresses. The servers of tests/integration/kube have only IPv4.
+    """
     require(toolset, "kube-apiserver", "etcd")
-    with api_server(toolset, tmp_path_factory.mktemp("api-server")) as server:
+    options = ("--service-cluster-ip-range=fd97::/112", "--advertise-address=::1")
+    with api_server(toolset, tmp_path_factory.mktemp("api-server"), *options) as server:
         install_definitions(server)
         yield server

@@ -44,7 +44,12 @@ class Helm:
         )
 
     def render(self, values: str = "", *settings: str, serves: str = "v1") -> list[Manifest]:
-        """Return every object of the chart, hooks and CRDs included. ``serves`` is one more API of the cluster."""
+        """Return every object of the chart, hooks included. ``serves`` is one more API of the cluster.
+
+        The CRDs take half of the time, so only a values file without further settings gets them.
+        """
+        if settings or serves != "v1":
+            settings = ("crds.enabled=false", *settings)
         return _template(self, "--namespace", NAMESPACE, "--api-versions", serves, *arguments(values, *settings))
 
     def refusal(self, *settings: str) -> str:

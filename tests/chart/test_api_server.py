@@ -13,10 +13,12 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
-from agentworld_operator.plan.pods import Image, follower_deployment
+from agentworld_operator.plan import services
+from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
 from tests.chart.api_server import GROUP, Answer, ApiServer, plural
-from tests.chart.cases import CASES, LARGEST, PRIVATE_KEY, Case, Rule, agent_key
+from tests.chart.cases import CASES, LARGEST, PRIVATE_KEY, Case, Rule, agent_key, condition, resource
 from tests.chart.crd import FILES, ROOT, rules, schema
+from tests.chart.test_chart_on_api_server import place
 from tests.unit.core.manifests.samples import world
 
 
@@ -103,18 +105,8 @@ def test_examples_pass_strict_field_validation(api: ApiServer) -> None:
 
 
 def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
-    conditions = [
-        {
-            "type": name,
-            "status": "True",
-            "reason": "Test",
-            "message": "",
-            "lastTransitionTime": "2026-01-01T00:00:00Z",
-        }
-        for name in ("Ready", "RevocationsConverged")
-    ]
     status = {
-        "conditions": conditions,
+        "conditions": [condition(name, "True") for name in ("Ready", "RevocationsConverged")],
         "phase": "Running",
         "validators": {"ready": 3, "desired": 4, "summary": "3/4", "votes": "6/7"},
         "head": {"height": 7, "stateRoot": "ab" * 32},
@@ -124,12 +116,7 @@ def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
         "deadLetters": 2,
         "storage": {"bucketTime": "2026-01-01T00:00:00Z"},
     }
-    manifest = {
-        "apiVersion": "agentworld.dev/v1alpha1",
-        "kind": "World",
-        "metadata": {"name": "columns"},
-        "spec": {"validators": {"replicas": 4}},
-    }
+    manifest = resource("World", "columns", {"validators": {"replicas": 4}})
     create(api, manifest, status)
     try:
         table = as_table(api, f"{collection(manifest)}/columns")
@@ -152,12 +139,7 @@ def as_table(server: ApiServer, path: str) -> dict[str, Any]:
 
 
 def test_scale_subresource_changes_the_validator_count(api: ApiServer) -> None:
-    manifest = {
-        "apiVersion": "agentworld.dev/v1alpha1",
-        "kind": "World",
-        "metadata": {"name": "scaled"},
-        "spec": {"validators": {"replicas": 4}},
-    }
+    manifest = resource("World", "scaled", {"validators": {"replicas": 4}})
     create(api, manifest, {"validators": {"ready": 3}, "selector": "agentworld.dev/world=scaled"})
     path = f"{collection(manifest)}/scaled"
     try:
@@ -187,3 +169,18 @@ def test_reapplying_the_stored_pod_template_keeps_the_deployment_generation(api:
         again = api.apply(path, manifest)
         assert (again.code, again.body["spec"]) == (200, first.body["spec"]), again.message
         assert again.body["metadata"]["generation"] == 1
+
+
+def test_objects_of_a_world_are_accepted_on_an_ipv6_only_cluster(api: ApiServer) -> None:
+    plan, image = plan_world(world(observers={"replicas": 1}), [], []), Image(reference="node:1")
+    for manifest in (
+        services.peers_service(plan),
+        *services.network_policies(plan, "operators"),
+        *(services.follower_service(plan, kind) for kind in ("gateway", "observer")),
+        *(follower_deployment(plan, kind, image) for kind in ("gateway", "observer")),
+        *(validator_pod(plan, node, image, claim=node.name) for node in plan.members),
+    ):
+        answer = api.apply(place(manifest), manifest)
+        assert answer.code == 201, f"{manifest['kind']}: {answer.message}"
+        if manifest["kind"] == "Service" and answer.body["spec"]["clusterIP"] != "None":
+            assert ":" in answer.body["spec"]["clusterIP"]

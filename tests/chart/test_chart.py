@@ -15,6 +15,7 @@ from tests.chart.crd import FILES, ROOT, crd
 from tests.chart.helm import CHART, FOREIGN, NAMESPACE, VALUES, Helm, Render, arguments, of_kind, only, read
 
 OLDEST = "1.29.0"  # kubeVersion of Chart.yaml
+VALUES_SCHEMA = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
 
 
 @pytest.mark.parametrize("values", VALUES)
@@ -23,24 +24,21 @@ def test_chart_passes_strict_lint(helm: Helm, values: str) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.parametrize("values", VALUES)
 @pytest.mark.parametrize("version", [OLDEST, "1.37.0"])
 @pytest.mark.slow
-def test_every_object_matches_its_kubernetes_schema(render: Render, values: str, version: str) -> None:
-    for manifest in render(values):
+def test_every_object_matches_its_kubernetes_schema(render: Render, version: str) -> None:
+    # Most objects, above all the large CRDs, are the same with several values files.
+    distinct = {json.dumps(manifest): manifest for values in VALUES for manifest in render(values)}
+    for manifest in distinct.values():
         if manifest["apiVersion"] != FOREIGN:
             kubernetes_validate.validate(manifest, version, strict=True)
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_objects_carry_the_standard_labels(render: Render, values: str) -> None:
+def test_objects_carry_the_standard_labels_and_have_distinct_names(render: Render, values: str) -> None:
     for manifest in render(values):
         labels = manifest["metadata"]["labels"]
         assert {"app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by"} <= set(labels)
-
-
-@pytest.mark.parametrize("values", VALUES)
-def test_no_two_objects_share_a_name(render: Render, values: str) -> None:
     names = [(m["kind"], m["metadata"].get("namespace"), m["metadata"]["name"]) for m in render(values)]
     assert len(names) == len(set(names))
 
@@ -49,8 +47,9 @@ def test_minimum_kubernetes_version_is_the_oldest_tested_one() -> None:
     assert read(CHART / "Chart.yaml")["kubeVersion"] == f">={OLDEST}-0"
 
 
-def test_crds_are_the_same_as_in_the_repository(render: Render) -> None:
-    rendered = {m["metadata"]["name"]: m["spec"] for m in of_kind(render(), "CustomResourceDefinition")}
+@pytest.mark.parametrize("values", ["", "full"])
+def test_crds_are_the_same_as_in_the_repository(render: Render, values: str) -> None:
+    rendered = {m["metadata"]["name"]: m["spec"] for m in of_kind(render(values), "CustomResourceDefinition")}
     assert rendered == {crd(kind)["metadata"]["name"]: crd(kind)["spec"] for kind in FILES}
 
 
@@ -66,6 +65,11 @@ def test_crds_are_kept_on_uninstall_by_default(render: Render) -> None:
 def environment(manifest: dict[str, Any]) -> dict[str, Any]:
     container = manifest["spec"]["template"]["spec"]["containers"][0]
     return {entry["name"]: entry.get("value", entry.get("valueFrom")) for entry in container["env"]}
+
+
+def settings_of(objects: list[dict[str, Any]]) -> Settings:
+    told = environment(only(objects, "Deployment"))
+    return settings_from({name: value for name, value in told.items() if isinstance(value, str)})
 
 
 def test_operator_environment_sets_the_namespaces_and_the_node_image(render: Render) -> None:
@@ -85,8 +89,7 @@ def test_user_environment_variables_override_those_of_the_chart(render: Render) 
 
 
 def test_operator_receives_the_network_policy_settings_for_nodes(render: Render) -> None:
-    told = environment(only(render("full"), "Deployment"))
-    options = settings_from({name: value for name, value in told.items() if isinstance(value, str)})
+    options = settings_of(render("full"))
     assert options.api_server_ports == (6443,)
     assert options.api_server_to == ({"ipBlock": {"cidr": "192.0.2.1/32"}},)
     peer = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
@@ -94,11 +97,6 @@ def test_operator_receives_the_network_policy_settings_for_nodes(render: Render)
     assert (
         settings_from({"API_SERVER_PORTS": environment(only(render(), "Deployment"))["API_SERVER_PORTS"]}) == Settings()
     )
-
-
-def settings_of(objects: list[dict[str, Any]]) -> Settings:
-    told = environment(only(objects, "Deployment"))
-    return settings_from({name: value for name, value in told.items() if isinstance(value, str)})
 
 
 def test_operator_receives_the_pull_secrets_for_the_pods_of_worlds(render: Render) -> None:
@@ -227,31 +225,26 @@ def test_install_notes_show_how_to_create_and_watch_a_world(helm: Helm) -> None:
         assert line in notes
 
 
-@pytest.mark.parametrize(
-    ("setting", "says"),
-    [
-        ("operatr.logLevel=debug", "operatr"),
-        ("operator.logLevl=debug", "logLevl"),
-        ("operator.resources.limits.gpu=1", "gpu"),
-        ("operator.affinity.nodeAfinity.x=1", "nodeAfinity"),
-        ("image.digest=latest", "digest"),
-        ("operator.logLevel=loud", "logLevel"),
-        ("watchNamespaces={A}", "watchNamespaces"),
-        ("watchNamespaces={a,a}", "watchNamespaces"),
-        ("crds.keep=yes please", "keep"),
-        ("serviceAccount.create=false", "serviceAccount"),
-        ("networkPolicy.apiServerPorts={0}", "apiServerPorts"),
-    ],
-)
-def test_values_schema_rejects_unknown_keys_and_invalid_values(helm: Helm, setting: str, says: str) -> None:
-    assert says in helm.refusal(setting)
+def test_values_schema_rejects_unknown_keys_and_invalid_values(helm: Helm) -> None:
+    """Helm reports all violations of the schema at once, so each word must be specific to its setting."""
+    words = {
+        "operatr.logLevel=debug": "operatr",
+        "operator.logLevl=debug": "logLevl",
+        "operator.resources.limits.gpu=1": "gpu",
+        "operator.affinity.nodeAfinity.x=1": "nodeAfinity",
+        "image.digest=latest": "digest",
+        "operator.logLevel=loud": "logLevel",
+        "watchNamespaces={A}": "watchNamespaces",
+        "crds.keep=yes please": "keep",
+        "networkPolicy.apiServerPorts={0}": "apiServerPorts",
+    }
+    error = helm.refusal(*words)
+    assert [setting for setting, word in words.items() if word not in error] == [], error
+    assert "watchNamespaces" in helm.refusal("watchNamespaces={a,a}")
+    assert "serviceAccount" in helm.refusal("serviceAccount.create=false")
 
 
-def test_values_schema_is_a_valid_json_schema() -> None:
-    jsonschema.Draft7Validator.check_schema(json.loads((CHART / "values.schema.json").read_text(encoding="utf-8")))
-
-
-def test_values_schema_allows_unknown_keys_only_in_string_maps() -> None:
+def test_values_schema_is_valid_and_allows_unknown_keys_only_in_string_maps() -> None:
     def walk(node: Any, path: str) -> None:
         if not isinstance(node, dict):
             return
@@ -264,9 +257,9 @@ def test_values_schema_allows_unknown_keys_only_in_string_maps() -> None:
                 walk(child, f"{path}/{name}/{key}")
         walk(node.get("items"), f"{path}/items")
 
-    schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
-    assert schema["type"] == "object"
-    walk(schema, "")
+    jsonschema.Draft7Validator.check_schema(VALUES_SCHEMA)
+    assert VALUES_SCHEMA["type"] == "object"
+    walk(VALUES_SCHEMA, "")
 
 
 def leaves(values: Any, path: str = "") -> dict[str, Any]:
@@ -276,12 +269,11 @@ def leaves(values: Any, path: str = "") -> dict[str, Any]:
 
 
 def test_every_value_is_in_the_schema() -> None:
-    schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     for path in leaves(read(CHART / "values.yaml")):
-        node = schema
+        node = VALUES_SCHEMA
         for name in path.split("."):
             node = node["properties"][name]
-            node = schema["$defs"][node["$ref"].rpartition("/")[2]] if "$ref" in node else node
+            node = VALUES_SCHEMA["$defs"][node["$ref"].rpartition("/")[2]] if "$ref" in node else node
 
 
 def test_the_reference_lists_every_value_with_its_default() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.chart.api_server import ApiServer
+from tests.chart.api_server import Answer, ApiServer
 from tests.chart.helm import FOREIGN, NAME, NAMESPACE, VALUES, Render, of_kind, only, pods
 from tests.waiting import wait_until
 
@@ -26,7 +26,6 @@ PATHS = {
     "ConfigMap": "/api/v1/namespaces/{namespace}/configmaps",
     "ServiceAccount": "/api/v1/namespaces/{namespace}/serviceaccounts",
     "Pod": "/api/v1/namespaces/{namespace}/pods",
-    "CustomResourceDefinition": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
 }
 LEASES = {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["get", "watch", "update", "patch"]}
 
@@ -68,18 +67,19 @@ def rights(render: Render, cluster: ApiServer, request: pytest.FixtureRequest) -
         wait_until(lambda: not any(allowed()), "the rights are withdrawn")
 
 
+def dry_run(cluster: ApiServer, manifest: dict[str, Any], *, user: str = "") -> Answer:
+    """Apply a manifest as a dry run, with the permissions of ``user`` or by default of the administrator."""
+    path = f"{place(manifest)}?dryRun=All&fieldManager=tests&force=true&fieldValidation=Strict"
+    return cluster.call("PATCH", path, manifest, content="application/apply-patch+yaml", user=user)
+
+
 @pytest.mark.parametrize("values", VALUES)
 def test_api_server_accepts_every_object(render: Render, cluster: ApiServer, values: str) -> None:
+    """The CRDs take seconds to compile. The server has them already, and ``test_chart.py`` compares the chart's."""
     for manifest in render(values):
-        if manifest["apiVersion"] == FOREIGN:
-            continue
-        answer = cluster.call(
-            "PATCH",
-            f"{place(manifest)}?dryRun=All&fieldManager=tests&force=true&fieldValidation=Strict",
-            manifest,
-            content="application/apply-patch+yaml",
-        )
-        assert answer.code in (200, 201), f"{manifest['kind']}: {answer.message}"
+        if manifest["apiVersion"] != FOREIGN and manifest["kind"] != "CustomResourceDefinition":
+            answer = dry_run(cluster, manifest)
+            assert answer.code in (200, 201), f"{manifest['kind']}: {answer.message}"
 
 
 @pytest.mark.parametrize("values", VALUES)
@@ -120,18 +120,6 @@ def role(name: str, *rules: dict[str, Any]) -> dict[str, Any]:
     return {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": metadata, "rules": list(rules)}
 
 
-def as_operator(cluster: ApiServer, manifest: dict[str, Any]) -> tuple[int, str]:
-    """Apply a manifest as a dry run with the operator's permissions. Return the status code and the message."""
-    answer = cluster.call(
-        "PATCH",
-        f"{place(manifest)}?dryRun=All&fieldManager=operator&force=true",
-        manifest,
-        content="application/apply-patch+yaml",
-        user=ACCOUNT,
-    )
-    return answer.code, answer.message
-
-
 @pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
 def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights: ApiServer) -> None:
     for namespace in (NAMESPACE, "staging", "elsewhere"):
@@ -155,13 +143,12 @@ def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights: ApiS
 @pytest.mark.parametrize("rights", ["", "namespaced"], indirect=True, ids=["all namespaces", "two namespaces"])
 def test_operator_can_grant_lease_access_but_cannot_escalate(rights: ApiServer) -> None:
     own = {**LEASES, "resourceNames": ["aurora-0", "aurora-sequencer"]}
-    code, message = as_operator(rights, role("aurora-0", own))
-    assert code == 201, message
-    code, message = as_operator(
-        rights, role("up", {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]})
-    )
-    assert code == 403
-    assert "attempting to grant RBAC permissions not currently held" in message
+    answer = dry_run(rights, role("aurora-0", own), user=ACCOUNT)
+    assert answer.code == 201, answer.message
+    escalation = role("up", {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]})
+    answer = dry_run(rights, escalation, user=ACCOUNT)
+    assert answer.code == 403
+    assert "attempting to grant RBAC permissions not currently held" in answer.message
 
 
 @pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
@@ -176,8 +163,8 @@ def test_the_operator_can_bind_the_role_of_a_node(rights: ApiServer) -> None:
     del binding["rules"]
     assert rights.apply(place(made), made).code == 201
     try:
-        code, message = as_operator(rights, binding)
-        assert code == 201, message
+        answer = dry_run(rights, binding, user=ACCOUNT)
+        assert answer.code == 201, answer.message
     finally:
         rights.call("DELETE", place(made))
 

@@ -20,29 +20,31 @@ def each_pod(render: Render) -> list[tuple[str, dict[str, Any]]]:
     return [(f"{values or 'default'} {name}", spec) for values in VALUES for name, spec in pods(render(values)).items()]
 
 
-def each_container(render: Render) -> list[tuple[str, dict[str, Any], dict[str, Any]]]:
+def each_container(render: Render) -> list[tuple[str, dict[str, Any]]]:
+    kinds = ("initContainers", "containers", "ephemeralContainers")
     return [
-        (where, spec, container)
-        for where, spec in each_pod(render)
-        for kind in ("initContainers", "containers", "ephemeralContainers")
-        for container in spec.get(kind, [])
+        (where, container) for where, spec in each_pod(render) for kind in kinds for container in spec.get(kind, [])
     ]
 
 
-def test_pods_are_restricted(render: Render) -> None:
+def test_pods_are_restricted_and_their_writable_volumes_have_a_size_limit(render: Render) -> None:
     for where, spec in each_pod(render):
         assert not HOST_FIELDS & set(spec), where
         assert spec["securityContext"]["runAsNonRoot"] is True, where
         assert spec["securityContext"]["runAsUser"] >= 10_000, where
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}, where
         assert not {"sysctls", "seLinuxOptions", "windowsOptions"} & set(spec["securityContext"]), where
+        volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for volume in spec["volumes"]:
             assert set(volume) - {"name"} <= RESTRICTED_VOLUMES, where
+            assert "emptyDir" not in volume or "sizeLimit" in volume["emptyDir"], where
+        for mount in spec["containers"][0]["volumeMounts"]:
+            assert mount.get("readOnly") or "emptyDir" in volumes[mount["name"]], where
 
 
-def test_containers_are_restricted(render: Render) -> None:
+def test_containers_are_restricted_have_limits_and_get_no_secret_as_a_variable(render: Render) -> None:
     assert each_container(render)
-    for where, _, container in each_container(render):
+    for where, container in each_container(render):
         context = container["securityContext"]
         assert context["allowPrivilegeEscalation"] is False, where
         assert context["privileged"] is False, where
@@ -51,6 +53,9 @@ def test_containers_are_restricted(render: Render) -> None:
         assert context["capabilities"] == {"drop": ["ALL"]}, where
         assert context["seccompProfile"] == {"type": "RuntimeDefault"}, where
         assert all("hostPort" not in port for port in container.get("ports", [])), where
+        for side in ("requests", "limits"):
+            assert set(container["resources"][side]) >= {"cpu", "memory"}, where
+        assert all("secretKeyRef" not in entry.get("valueFrom", {}) for entry in container["env"]), where
 
 
 @pytest.mark.slow
@@ -61,20 +66,6 @@ def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
         for container in spec["containers"]:
             assert "runAsUser" not in container["securityContext"], where
             assert {"name": "NODE_USER_ID", "value": "any"} in container["env"], where
-
-
-def test_containers_have_requests_and_limits(render: Render) -> None:
-    for where, _, container in each_container(render):
-        for side in ("requests", "limits"):
-            assert set(container["resources"][side]) >= {"cpu", "memory"}, where
-
-
-def test_writable_volumes_have_a_size_limit(render: Render) -> None:
-    for where, spec in each_pod(render):
-        volumes = {volume["name"]: volume for volume in spec["volumes"]}
-        assert all("sizeLimit" in volume["emptyDir"] for volume in volumes.values() if "emptyDir" in volume), where
-        for mount in spec["containers"][0]["volumeMounts"]:
-            assert mount.get("readOnly") or "emptyDir" in volumes[mount["name"]], where
 
 
 def test_operator_has_startup_liveness_and_readiness_probes(render: Render) -> None:
@@ -94,12 +85,6 @@ def test_service_account_token_is_projected_and_not_automounted(render: Render) 
             if "serviceAccountToken" in source
         ]
         assert [token["expirationSeconds"] for token in tokens] == [3600], where
-
-
-def test_no_secret_is_passed_as_an_environment_variable(render: Render) -> None:
-    for where, _, container in each_container(render):
-        for entry in container["env"]:
-            assert "secretKeyRef" not in entry.get("valueFrom", {}), where
 
 
 def test_operator_network_policy_restricts_ingress_and_egress(render: Render) -> None:
@@ -151,13 +136,10 @@ def test_only_dns_is_open_to_every_address_when_both_destinations_are_set(render
     assert worlds["to"]
 
 
-def every_rule(render: Render, values: str) -> list[tuple[str, dict[str, Any]]]:
-    return [(role["metadata"]["name"], rule) for role in of_kind(render(values), *ROLES) for rule in role["rules"]]
-
-
 @pytest.mark.parametrize("values", VALUES)
 def test_roles_have_no_wildcards_or_escalation_paths(render: Render, values: str) -> None:
-    for name, rule in every_rule(render, values):
+    rules = [(role["metadata"]["name"], rule) for role in of_kind(render(values), *ROLES) for rule in role["rules"]]
+    for name, rule in rules:
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
         assert not {"escalate", "bind", "impersonate"} & set(rule["verbs"]), name
         assert not {"pods/exec", "pods/attach", "pods/portforward", "nodes/proxy"} & set(rule["resources"]), name
@@ -170,38 +152,35 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
     }
 
 
-@pytest.mark.parametrize(
-    ("group", "resource", "wanted"),
-    [
-        ("agentworld.dev", "worlds", "get list watch patch"),
-        ("agentworld.dev", "worlds/status", "get patch"),
-        ("agentworld.dev", "worlds/finalizers", "update"),
-        ("agentworld.dev", "validators", "get list watch create patch delete"),
-        ("agentworld.dev", "membershipkeys", "get list watch create patch delete"),
-        ("agentworld.dev", "worldmodules", "get list watch"),
-        ("agentworld.dev", "worldmodules/status", "get patch"),
-        ("agentworld.dev", "agentkeys", "get list watch"),
-        ("agentworld.dev", "agentkeys/status", "get patch"),
-        ("", "nodes", "get"),
-        ("", "pods/log", "get"),
-        ("", "pods", "get list watch create patch delete"),
-        ("", "persistentvolumeclaims", "get list watch create patch delete"),
-        ("", "secrets", "get list watch create patch delete"),
-        ("", "events", "create patch"),
-        ("events.k8s.io", "events", "create patch"),
-        ("apps", "deployments", "get list watch create patch delete"),
-        ("policy", "poddisruptionbudgets", "get list watch create patch delete"),
-        ("networking.k8s.io", "networkpolicies", "get list watch create patch delete"),
-        ("networking.k8s.io", "ingresses", "get list watch create patch delete"),
-        ("gateway.networking.k8s.io", "httproutes", "get list watch create patch delete"),
-        ("rbac.authorization.k8s.io", "roles", "get list watch create patch delete"),
-        ("coordination.k8s.io", "leases", "get list watch create update patch delete"),
-    ],
-)
-def test_operator_role_grants_exactly_the_expected_verbs(
-    render: Render, group: str, resource: str, wanted: str
-) -> None:
-    assert verbs(only(render(), "ClusterRole", NAME)["rules"], group, resource) == set(wanted.split())
+def test_operator_role_grants_exactly_the_expected_verbs(render: Render) -> None:
+    manage = "get list watch create patch delete"
+    expected = {
+        ("agentworld.dev", "worlds"): "get list watch patch",
+        ("agentworld.dev", "worlds/status"): "get patch",
+        ("agentworld.dev", "worlds/finalizers"): "update",
+        ("agentworld.dev", "validators"): manage,
+        ("agentworld.dev", "membershipkeys"): manage,
+        ("agentworld.dev", "worldmodules"): "get list watch",
+        ("agentworld.dev", "worldmodules/status"): "get patch",
+        ("agentworld.dev", "agentkeys"): "get list watch",
+        ("agentworld.dev", "agentkeys/status"): "get patch",
+        ("", "nodes"): "get",
+        ("", "pods/log"): "get",
+        ("", "pods"): manage,
+        ("", "persistentvolumeclaims"): manage,
+        ("", "secrets"): manage,
+        ("", "events"): "create patch",
+        ("events.k8s.io", "events"): "create patch",
+        ("apps", "deployments"): manage,
+        ("policy", "poddisruptionbudgets"): manage,
+        ("networking.k8s.io", "networkpolicies"): manage,
+        ("networking.k8s.io", "ingresses"): manage,
+        ("gateway.networking.k8s.io", "httproutes"): manage,
+        ("rbac.authorization.k8s.io", "roles"): manage,
+        ("coordination.k8s.io", "leases"): f"{manage} update",
+    }
+    rules = only(render(), "ClusterRole", NAME)["rules"]
+    assert {key: verbs(rules, *key) for key in expected} == {key: set(text.split()) for key, text in expected.items()}
 
 
 def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render) -> None:
@@ -209,10 +188,8 @@ def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render)
     assert of_kind(objects, "ClusterRole", "ClusterRoleBinding") == []
     *watched, election = of_kind(objects, "Role")
     assert [role["metadata"]["namespace"] for role in watched] == ["agents", "staging"]
-    assert [binding["metadata"]["namespace"] for binding in of_kind(objects, "RoleBinding")][:2] == [
-        "agents",
-        "staging",
-    ]
+    bindings = of_kind(objects, "RoleBinding")[:2]
+    assert [binding["metadata"]["namespace"] for binding in bindings] == ["agents", "staging"]
     cluster_rules = only(render(), "ClusterRole", NAME)["rules"]
     for role in watched:
         assert role["rules"] == [rule for rule in cluster_rules if rule["resources"] != ["nodes"]]
