@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import io
 import re
+import socket
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Any, cast
 
 import aiohttp
@@ -68,9 +70,8 @@ async def test_client_reads_the_state_applies_manifests_and_stops_the_supervisor
 async def test_request_without_a_valid_token_is_rejected(
     record: SupervisorRecord, supervisor: FakeSupervisor, token: str
 ) -> None:
-    stranger = SupervisorRecord(**{**record.__dict__, "token": token})
     with pytest.raises(AgentWorldError, match="token is missing"):
-        await ControlClient(stranger).stop()
+        await ControlClient(replace(record, token=token)).stop()
     assert not supervisor.stopped
 
 
@@ -127,6 +128,8 @@ async def test_wrong_paths_methods_and_bodies_are_typed_errors(record: Superviso
 
 
 async def test_unreachable_supervisor_raises_not_available(record: SupervisorRecord) -> None:
-    gone = SupervisorRecord(**{**record.__dict__, "url": "http://127.0.0.1:1"})
-    with pytest.raises(NotAvailable, match=r"supervisor at http://127\.0\.0\.1:1\b"):
-        await ControlClient(gone).world()
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(NotAvailable, match=rf"supervisor at {url}\b"):
+            await ControlClient(replace(record, url=url)).world()

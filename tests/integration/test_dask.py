@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from agentworld_util.forks import ForkServer
+from tests.readme import ROOT
 from tests.waiting import wait_until
 
 pytestmark = [
@@ -21,6 +22,7 @@ pytestmark = [
     pytest.mark.skipif(not find_spec("distributed"), reason="needs Dask: pip install distributed"),
 ]
 
+PYTHONPATH = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT)]))
 RULES = """
 from agentworld import every_beat, start
 from fees import FEE
@@ -58,15 +60,6 @@ if __name__ == "__main__":
 """
 
 
-@contextmanager
-def running(*arguments, cwd, **options):
-    with subprocess.Popen([sys.executable, *map(str, arguments)], cwd=cwd, text=True, **options) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
 class Cluster:
     def __init__(self, stack, directory):
         self.stack, self.directory = stack, directory
@@ -75,35 +68,55 @@ class Cluster:
         wait_until(lambda: file.exists() and file.read_text().endswith("}"), "the scheduler's address")
         self.address = json.loads(file.read_text())["address"]
         self.workers = {}
+        # The script's imports take longer than its sweep, so each caller is a fork of a process that has them.
+        imports = "distributed", "agentworld.experiments", "agentworld.world"
+        self.callers = stack.enter_context(closing(ForkServer(imports, wrapper=("env", f"PYTHONPATH={PYTHONPATH}"))))
 
     def start(self, program, *arguments):
         loopback = "--host=127.0.0.1", "--no-dashboard", "--dashboard-address=127.0.0.1:0"
-        command = "-m", f"distributed.cli.dask_{program}", *loopback, *arguments
-        return self.stack.enter_context(running(*command, cwd=self.directory))
+        command = sys.executable, "-m", f"distributed.cli.dask_{program}", *loopback, *arguments
+        process = self.stack.enter_context(subprocess.Popen(command, cwd=self.directory))
+        self.stack.callback(process.kill)
+        return process
 
     def add_worker(self):
         worker = self.start("worker", self.address, "--nthreads=1", "--no-nanny", f"--local-directory={self.directory}")
         self.workers[worker.pid] = worker
 
+    @contextmanager
     def call(self):
-        return running("sweep.py", self.address, cwd=".", stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        """Run the script, with its streams in the files `output` and `errors`."""
+        with open(os.devnull) as no_input, open("output", "w") as output, open("errors", "w") as errors:
+            streams = no_input.fileno(), output.fileno(), errors.fileno()
+            environment = os.environ | {"PYTHONPATH": PYTHONPATH}
+            options = {"title": "sweep.py", "streams": streams, "environment": environment, "cwd": os.getcwd()}
+            caller = self.callers.start("tests.integration.run_script", ["sweep.py", self.address], **options)
+        try:
+            yield caller
+        finally:
+            caller.kill()
+            caller.wait(300)
 
     def sweep(self):
         with self.call() as caller:
             return read_fees(caller)
 
+    def fail(self):
+        with self.call() as caller:
+            assert caller.wait(300) == 1
+        return Path("errors").read_text()
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with ExitStack() as stack:
-        cluster = Cluster(stack, tmp_path_factory.mktemp("workers"))
-        for _ in range(2):
-            cluster.add_worker()
-        yield cluster
+        yield Cluster(stack, tmp_path_factory.mktemp("workers"))
 
 
 @pytest.fixture(autouse=True)
-def study(tmp_path, monkeypatch):
+def study(cluster, tmp_path, monkeypatch):
+    while len(cluster.workers) < 2:
+        cluster.add_worker()
     monkeypatch.chdir(tmp_path)
     Path("strict").mkdir()
     files = {"sweep.py": SCRIPT, "lake.py": RULES, "fees.py": "FEE = 1"}
@@ -112,9 +125,8 @@ def study(tmp_path, monkeypatch):
 
 
 def read_fees(caller):
-    output, errors = caller.communicate(timeout=300)
-    assert caller.returncode == 0, errors
-    return [(row["seed"], row["fee"]) for row in json.loads(output)]
+    assert caller.wait(300) == 0, Path("errors").read_text()
+    return [(row["seed"], row["fee"]) for row in json.loads(Path("output").read_text())]
 
 
 def count_executions():
@@ -127,7 +139,7 @@ def count_kept():
 
 def wait_for_held_run(caller):
     def is_held():
-        assert caller.poll() is None, caller.stderr.read()
+        assert caller.poll() is None, Path("errors").read_text()
         # Dask repeats a run whose result is still on its way to the caller when the worker dies.
         return list(Path().glob("held-5-*")) and count_executions().total() == count_kept() >= 2
 
@@ -153,8 +165,7 @@ def test_an_outdated_rule_file_on_a_worker_is_not_used(cluster, request):
 
 def test_a_rule_file_that_the_caller_lacks_too_is_reported(cluster):
     Path("strict/lake.py").unlink()
-    with cluster.call() as caller:
-        errors = caller.communicate(timeout=300)[1]
+    errors = cluster.fail()
     assert "strict/lake.py" in errors
     assert "5 of 6 runs succeeded" in errors
 
@@ -169,8 +180,7 @@ def test_a_worker_with_an_outdated_model_adds_no_results(cluster):
             Path("sweep.py").write_text(script.replace('"kept"', "None"))
             cluster.sweep()
     Path("sweep.py").write_text(script)
-    with cluster.call() as caller:
-        assert "a worker has imported another version of" in caller.communicate(timeout=300)[1]
+    assert "a worker has imported another version of" in cluster.fail()
     assert count_kept() == 0
 
 
@@ -178,25 +188,12 @@ def test_killing_the_caller_loses_no_finished_run(cluster):
     Path("hold-5").touch()
     with cluster.call() as caller:
         wait_for_held_run(caller)
-        caller.send_signal(signal.SIGKILL)
+        caller.kill()
     kept = {file: file.stat().st_ino for file in Path("kept").glob("*.run")}
     Path("hold-5").unlink()
     assert cluster.sweep() == [(seed, 1) for seed in range(6)]
     assert {file: file.stat().st_ino for file in kept} == kept
     assert list(count_executions().values()).count(1) >= len(kept)
-    assert count_kept() == 6
-
-
-def test_killing_a_worker_loses_no_run_and_counts_none_twice(cluster):
-    Path("hold-5").touch()
-    with cluster.call() as caller:
-        wait_for_held_run(caller)
-        (held,) = Path().glob("held-5-*")
-        os.kill(cluster.workers.pop(int(held.name.split("-")[2])).pid, signal.SIGKILL)
-        Path("hold-5").unlink()
-        assert read_fees(caller) == [(seed, 1) for seed in range(6)]
-    cluster.add_worker()
-    assert count_executions() == Counter(range(6))
     assert count_kept() == 6
 
 
@@ -209,3 +206,15 @@ def test_a_worker_repeats_a_kept_run_and_reveals_a_link_to_another_file(cluster)
         Path("link").symlink_to(f"{fee}.txt")
         assert cluster.sweep() == [(seed, fee) for seed in range(6)]
     assert count_kept() == 12
+
+
+def test_killing_a_worker_loses_no_run_and_counts_none_twice(cluster):
+    Path("hold-5").touch()
+    with cluster.call() as caller:
+        wait_for_held_run(caller)
+        (held,) = Path().glob("held-5-*")
+        cluster.workers.pop(int(held.name.split("-")[2])).kill()
+        Path("hold-5").unlink()
+        assert read_fees(caller) == [(seed, 1) for seed in range(6)]
+    assert count_executions() == Counter(range(6))
+    assert count_kept() == 6

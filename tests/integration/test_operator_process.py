@@ -28,17 +28,18 @@ eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 WATCHED = (*OWN_KINDS, *CHILD_KINDS, *REFERENCED_KINDS, "the operator's Lease")
 
 
-@pytest.mark.parametrize("trouble", [401, 500])
-async def test_operator_resumes_its_watches_after_api_server_errors(trouble: int, tmp_path: Path) -> None:
+async def test_operator_resumes_its_watches_after_api_server_errors(tmp_path: Path) -> None:
     api = KubeServer(FakeKube())
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
         await eventually(lambda: api.watches == len(OWN_KINDS), what="the watches of an empty cluster")
         api.kube.put(manifest("World", "aurora", {"paused": True}))
         await eventually(lambda: api.watches == len(WATCHED), what="all watches")
-        api.fail_with(trouble)
-        await eventually(lambda: not api.watches and api.refused > 5, what="the trouble being noticed")
-        api.recover()
-        await eventually(lambda: api.watches == len(WATCHED), what="all watches again")
+        for status in (401, 500):
+            api.refused = 0
+            api.fail_with(status)
+            await eventually(lambda: not api.watches and api.refused > 5, what=f"the status {status} being noticed")
+            api.recover()
+            await eventually(lambda: api.watches == len(WATCHED), what=f"all watches after the status {status}")
         assert process.returncode is None
         process.send_signal(signal.SIGTERM)
         assert await asyncio.wait_for(process.wait(), PATIENCE) == 0
