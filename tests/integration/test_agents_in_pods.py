@@ -12,7 +12,7 @@ from agentworld_client.agent import connect
 from agentworld_client.identity.agent_keys import SEED_VARIABLE
 from agentworld_core.errors import Unauthorized
 from tests.integration.test_mcp import call, ended, first_line, mcp_process, on_http
-from tests.integration.worlds import SECONDS, LocalWorld, run_cli, world
+from tests.integration.worlds import SECONDS, LocalWorld, output_of, world
 
 OLD_TOKEN, NEW_TOKEN = "o" * 32, "n" * 32
 
@@ -29,7 +29,7 @@ async def test_one_seed_serves_all_clients_and_mcp_follows_its_token_files(tmp_p
     seed.write_text("s" * 64 + "\n")
     tokens.mkdir()
     (tokens / "ada").write_text(OLD_TOKEN + "\n")
-    async with LocalWorld(tmp_path, world(1)) as local:
+    async with LocalWorld(tmp_path, world(1, gateway={"replicas": 0})) as local:
         await local.up()
         monkeypatch.setenv("AGENTWORLD_GATEWAY", local.url())
         monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", str(local.token_file))
@@ -37,8 +37,7 @@ async def test_one_seed_serves_all_clients_and_mcp_follows_its_token_files(tmp_p
         monkeypatch.setenv(SEED_VARIABLE, str(seed))
         async with connect(agent="ada") as ada:
             await ada.register()
-        moved = await run_cli("submit", "--agent", "ada", "agent.move", "to=[1,1]")
-        assert moved.returncode == 0, moved.stderr
+        await output_of("submit", "--agent", "ada", "agent.move", "to=[1,1]")
 
         words = ("-a", "ada", "--http", 0, "--host", "127.0.0.2", "--allow-host", "Models", "--tokens", tokens)
         async with mcp_process(*words, "-o", "json") as process:
@@ -68,9 +67,3 @@ async def test_one_seed_serves_all_clients_and_mcp_follows_its_token_files(tmp_p
         async with connect(agent="ada") as ada:
             with pytest.raises(Unauthorized, match=SEED_VARIABLE):
                 await ada.register()
-
-
-async def test_mcp_listens_beyond_loopback_only_with_token_files():
-    refused = await run_cli("mcp", "-a", "ada", "--http", "0", "--host", "0.0.0.0")
-    assert refused.returncode == 1
-    assert "add --tokens DIR" in refused.stderr

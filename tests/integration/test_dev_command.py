@@ -19,13 +19,12 @@ from agentworld_cli.dev.target import dev_world_dir
 from agentworld_cli.local.supervision import clear_world
 from agentworld_supervisor.processes import start_time
 from tests import processes
-from tests.integration.worlds import CLI, run_cli
+from tests.integration.worlds import CLI, output_of, run_cli
 from tests.waiting import until
-
-pytestmark = pytest.mark.integration
 
 LAKE = """from agentworld import emit, on, refuse, start
 
+PORTION = 1
 start({"stock": 100})
 
 
@@ -33,8 +32,8 @@ start({"stock": 100})
 def fish(state, action):
     wanted = action.payload["fish"]
     if not 1 <= wanted <= state["stock"]:
-        refuse(f"there are {state['stock']} fish")
-    state["stock"] -= wanted
+        refuse(f"there are {state['stock']} fish in portions of {PORTION}")
+    state["stock"] -= wanted * PORTION
     emit("lake.caught", agent=action.actor, fish=wanted)
     return state["stock"]
 """
@@ -60,16 +59,18 @@ class Session:
 
         await until(look, f"it says {text!r}")
 
-
-def start(file: Path, out: Path, *more: str) -> subprocess.Popen[bytes]:
-    words = [*CLI, "dev", str(file), *more]
-    with out.open("wb") as output:
-        return processes.Popen(words, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=True)
+    async def suggestion(self) -> list[str]:
+        """Wait for the first rules, and return the arguments of the command that is to try them."""
+        await self.says("try it: ")
+        assert "lake 1.0.0 is active" in self.text()
+        return shlex.split(self.text().partition("try it: agentworld ")[2].splitlines()[0])
 
 
 @asynccontextmanager
 async def session(file: Path, out: Path, *more: str) -> AsyncIterator[Session]:
-    process = start(file, out, *more)
+    with out.open("wb") as output:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+        process = processes.Popen([*CLI, "dev", file, *more], **streams, start_new_session=True)
     try:
         yield Session(process, out)
     finally:
@@ -77,58 +78,48 @@ async def session(file: Path, out: Path, *more: str) -> AsyncIterator[Session]:
         await asyncio.to_thread(process.wait, 60)
 
 
-async def test_parameter_override_applies_to_every_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(autouse=True)
+def own_worlds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
-        monkeypatch.delenv(name, raising=False)
-    inn = tmp_path / "inn.py"
-    rules = "from agentworld import *\nFEE = 1\n@every_beat()\ndef ask(inn):\n    emit('inn.asks', fee=FEE)\n"
-    inn.write_text(rules, encoding="utf-8")
-    async with session(inn, tmp_path / "out", "--set", "FEE=20") as dev:
-        await dev.says('inn.asks {"fee": 20}')
-        inn.write_text(rules.replace("fee=FEE", "fee=FEE + 1"), encoding="utf-8")
-        await dev.says('inn.asks {"fee": 21}')
-        inn.write_text(rules.replace("FEE", "PRICE"), encoding="utf-8")
-        await dev.says("FEE: is not a parameter of inn.py")
-    assert "--set=FEE=20" in dev.text(), "the command that goes on has it"
 
 
-async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
+async def test_rules_are_reloaded_with_their_parameters_beside_another_project_and_state_survives_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
-        monkeypatch.delenv(name, raising=False)
-    lake = tmp_path / "lake.py"
-    lake.write_text(LAKE, encoding="utf-8")
-    async with session(lake, tmp_path / "first") as dev:
-        await dev.says("try it: ")
-        assert "lake 1.0.0 is active" in dev.text()
-        tried = shlex.split(dev.text().partition("try it: agentworld ")[2].splitlines()[0])
-        assert tried[:3] == ["submit", "lake.fish", '{"fish": 1}']
-        submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
-        caught = await run_cli(*submit)
-        assert (caught.returncode, "lake returned 97" in caught.stdout) == (0, True), caught.stdout + caught.stderr
+    lake, other = tmp_path / "a" / "lake.py", tmp_path / "b" / "lake.py"
+    for file, verb in ((lake, "fish"), (other, "drink")):
+        file.parent.mkdir()
+        file.write_text(LAKE.replace("lake.fish", f"lake.{verb}"), encoding="utf-8")
+    (tmp_path / "random.py").write_text("raise SystemExit('imported from the working directory')", encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    folder = dev_world_dir(lake)
+    async with session(lake, tmp_path / "first", "--set", "PORTION=10") as dev:
+        async with session(other, tmp_path / "other") as beside:
+            assert "lake returned 99" in await output_of(*await beside.suggestion())
+            tried = await dev.suggestion()
+            assert tried[:3] == ["submit", "lake.fish", '{"fish": 1}']
+            submit = [*SUBMIT, *tried[3:]]  # the suggestion has --gateway if port 8080 was taken
+            assert "lake returned 70" in await output_of(*submit)
         await dev.says('lake.caught {"agent": ')
 
         lake.write_text(LAKE.replace("if not 1 <=", "if not 50 <="), encoding="utf-8")
         await dev.says("lake 1.0.1 is active")
         refused = await run_cli(*submit)
-        assert (refused.returncode, "there are 97 fish" in refused.stdout) == (1, True), refused.stdout + refused.stderr
-        await dev.says("was refused: lake refuses it: there are 97 fish")
+        assert (refused.returncode, "there are 70 fish" in refused.stdout) == (1, True), refused.stdout + refused.stderr
+        await dev.says("was refused: lake refuses it: there are 70 fish in portions of 10")
 
         lake.write_text(LAKE.replace("if not", "if nut"), encoding="utf-8")
         await dev.says("lake 1.0.1 stays active")
         line = LAKE[: LAKE.index("if not")].count("\n") + 1
         assert f'lake.py", line {line}' in dev.text()
+        lake.write_text(LAKE.replace("PORTION", "SHARE"), encoding="utf-8")
+        await dev.says("PORTION: is not a parameter of lake.py")
         lake.write_text(LAKE, encoding="utf-8")
         await dev.says("lake 1.0.0 is active", times=2)
-        (folder,) = (tmp_path / "share/agentworld/.dev").iterdir()
-        nodes = [
-            int(pid) for path in folder.glob("nodes/*/pid") for pid in re.findall(r'"pid": (\d+)', path.read_text())
-        ]
+        nodes = [json.loads(path.read_text())["pid"] for path in folder.glob("nodes/*/pid")]
     assert dev.process.returncode == 0, dev.text()
     assert "joined at" not in dev.text().partition("try it: ")[0], "the command's own agents are not shown"
+    assert "--set=PORTION=10" in dev.text(), "the command that goes on has it"
     assert nodes
     assert not any(map(start_time, nodes)), "its world has ended with it"
 
@@ -137,38 +128,13 @@ async def test_rules_are_reloaded_on_save_and_state_survives_a_restart(
     assert token == (folder / "tokens/default").read_text().strip()
     assert token not in (folder / "supervisor.log").read_text()
     monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)  # as `up` advises; the world at that address is now stopped
-    async with session(lake, tmp_path / "second") as dev:
+    async with session(lake, tmp_path / "second", "--set", "PORTION=10") as dev:
         await dev.says("lake keeps its current state")
         assert "lake 1.0.0 is active" in dev.text()
         assert f"open the web UI: {link}" in dev.text()
 
 
-async def test_two_projects_run_at_once_and_nodes_import_nothing_from_the_working_directory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
-        monkeypatch.delenv(name, raising=False)
-    first, second = tmp_path / "a" / "lake.py", tmp_path / "b" / "lake.py"
-    for file, verb in ((first, "fish"), (second, "drink")):
-        file.parent.mkdir()
-        file.write_text(LAKE.replace("lake.fish", f"lake.{verb}"), encoding="utf-8")
-    (tmp_path / "random.py").write_text("raise SystemExit('imported from the working directory')", encoding="utf-8")
-    monkeypatch.chdir(tmp_path)
-    async with session(first, tmp_path / "first") as one, session(second, tmp_path / "second") as two:
-        for dev in (one, two):
-            await dev.says("try it: ")
-            assert "lake 1.0.0 is active" in dev.text()
-            caught = await run_cli(*shlex.split(dev.text().partition("try it: agentworld ")[2].splitlines()[0]))
-            assert "lake returned 99" in caught.stdout, caught.stdout + caught.stderr
-
-
-async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
-        monkeypatch.delenv(name, raising=False)
+async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(tmp_path: Path) -> None:
     dice = tmp_path / "dice.py"
     rules = "from agentworld import *\n@every_beat()\ndef roll(state):\n    emit('dice.fell', number=chance(1000))\n"
     dice.write_text(f"{rules}@every_beat()\ndef spin(state):\n    while True: pass\n", encoding="utf-8")
@@ -196,9 +162,6 @@ def qr_code(link: str) -> str:
 async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_secrets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
-        monkeypatch.delenv(name, raising=False)
     inn = tmp_path / "inn.py"
     rules = "from agentworld import *\nstart({'beds': 3})\n@every_beat()\ndef let(inn):\n    inn['beds'] -= 1\n"
     inn.write_text(f"{rules}    emit('inn.asks', fee=6 // inn['beds'])\n", encoding="utf-8")
@@ -265,8 +228,7 @@ def old(state):
 """
 
 
-async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path) -> None:
     shop = tmp_path / "my shop.py"
     shop.write_text(SHOP.replace('state["fee"]', 'state["fees"]').replace("migrating", "trying"), encoding="utf-8")
     (tmp_path / "notes.py").write_text("def say(*words):\n    print(*words)\n", encoding="utf-8")
@@ -300,8 +262,7 @@ async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path, mon
 
 
 @pytest.mark.long
-async def test_prints_resume_after_an_endless_builtin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+async def test_prints_resume_after_an_endless_builtin(tmp_path: Path) -> None:
     inn = tmp_path / "inn.py"
     rules = "from agentworld import *\n@every_beat()\ndef add(state):\n    print(min(range(2 * 10**9)))\n"
     inn.write_text(rules, encoding="utf-8")

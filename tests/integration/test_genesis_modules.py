@@ -1,80 +1,121 @@
-"""A world of real processes with example modules in its genesis: actions, replay, archives and a joining node."""
+"""The modules of a genesis run on real nodes, and reach joining nodes, archives and forks with their state."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
+import shutil
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
+from agentworld.world import World
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_core.messages import ActionEnvelope
 from tests.counter import total
 from tests.integration.worlds import LocalWorld, agents, registrations, run_cli, run_json, verify, world
+from tests.readme import ROOT
 
-EXAMPLES = Path(__file__).parents[2] / "examples" / "modules"
+NAMES = ("counter", "market")
 MODULES = [
     {"moduleId": name, "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": name, "key": f"{name}.wasm"}}}
-    for name in ("counter", "market")
+    for name in NAMES
 ]
+# The fork takes only milliseconds, so a signal from another process could come too late.
+DIE_BEFORE_THE_LAST_STEP = """
+import os, runpy, signal, sys
+def die(event, arguments):
+    if event == "os.rename" and str(arguments[0]).endswith(".first.new"):
+        os.kill(os.getpid(), signal.SIGKILL)
+sys.addaudithook(die)
+runpy.run_module("agentworld_node", run_name="__main__")
+"""
 
 
-def copy_modules(folder: Path) -> None:
-    """Copy the example modules next to the manifests, into the directories that stand in for their ConfigMaps."""
-    for name in ("counter", "market"):
-        (folder / name).mkdir()
-        for file in (f"{name}.wasm", "manifest.json"):
-            (folder / name / file).write_bytes((EXAMPLES / name / file).read_bytes())
+@asynccontextmanager
+async def running(folder: Path) -> AsyncIterator[GatewayClient]:
+    """Start the world in a data directory, yield a client of its gateway, and stop it afterwards."""
+    try:
+        state = await run_json("up", "--data", str(folder), "--port", "0", "--detach")
+        async with GatewayClient(state["gateway"], patience=200) as client:
+            yield client
+    finally:
+        await run_cli("down", "--data", str(folder))
 
 
-def adds(actor: Agent, count: int) -> list[ActionEnvelope]:
-    return [actor.act("counter.add", {"by": 2}) for _ in range(count)]
+async def answer(client: GatewayClient, actor: Agent, by: int) -> Any:
+    """Add to the counter and return its new value."""
+    (receipt,) = await client.submit([actor.act("counter.add", {"by": by})], wait=True)
+    assert receipt["ok"], receipt
+    return receipt["results"]["counter"]
 
 
-async def test_genesis_modules_run_and_reach_joining_nodes_and_archives(tmp_path: Path) -> None:
-    manifest = world(2, genesis={"modules": MODULES}, gateway={"replicas": 1})
-    async with LocalWorld(tmp_path, manifest) as local:
-        copy_modules(tmp_path / "manifests")
-        before = await local.up()
-        (ada,) = agents(1)
+async def check_forks_of_the_running_world(local: LocalWorld, client: GatewayClient, ada: Agent, height: int) -> None:
+    """Fork the world at the height at which the counter was 5. It has reached 6 since."""
+    # An in-process fork needs no agent key. It can read from the gateway or from the live data directory.
+    for source in (client.url, local.data):
+        now = await asyncio.to_thread(World.from_source, source, height=height)
+        assert now.agent(ada.actor_id).act("counter.add", by=2).results == {"counter": 7}
+
+    # A fork command that is killed must not leave a data directory at the target path.
+    first = local.data.with_name("first")
+    words = ["fork", "--as", "first", "--height", str(height), "--gateway", client.url, "--data", str(first)]
+    killed = await asyncio.create_subprocess_exec(sys.executable, "-c", DIE_BEFORE_THE_LAST_STEP, *words)
+    assert await killed.wait() == -signal.SIGKILL
+    assert not first.exists()
+
+    made = await run_json(*words)
+    assert (made["origin"]["world_id"], made["origin"]["height"]) == ("aurora", height)
+    async with running(first) as other:
+        assert await answer(other, Agent(ada.signer, world_id="first", actor_id=ada.actor_id), 10) == 15
+        assert (await verify(other.url))["world_id"] == "first"
+        compared = await run_cli("compare", client.url, "--gateway", other.url, "-o", "json")
+        assert [deed["results"]["counter"] for deed in json.loads(compared.stdout)["parted"]] == [15, 6]
+
+
+async def test_genesis_modules_run_and_reach_joining_nodes_archives_and_forks(tmp_path: Path) -> None:
+    (ada,), archive = agents(1), str(tmp_path / "aurora.tar")
+    async with LocalWorld(tmp_path, world(1, genesis={"modules": MODULES})) as local:
+        for name in NAMES:  # these directories stand in for the ConfigMaps
+            shutil.copytree(ROOT / "examples/modules" / name, tmp_path / "manifests" / name)
+        pinned = ("--genesis-hash", (await local.up()).genesis_hash)
         async with local.client("aurora-gateway-0") as client:
-            receipts = await client.submit([*registrations([ada]), *adds(ada, 10)], wait=True)
-            assert all(receipt["status"] == "committed" and receipt["ok"] for receipt in receipts), receipts
-            assert await total(client.url) == [20, 10]
-            listed = await run_json("module", "list", "--gateway", client.url)
-            assert [(item["module_id"], item["from"]) for item in listed["modules"]] == [
-                ("counter", "genesis"),
-                ("market", "genesis"),
-            ]
+            await client.submit([*registrations([ada]), ada.act("counter.add", {"by": 2})], wait=True)
+            assert await answer(client, ada, 3) == 5
+            assert await total(client.url) == [5, 2]
+            listed = (await run_json("module", "list", "--gateway", client.url))["modules"]
+            assert [(item["module_id"], item["from"]) for item in listed] == [(name, "genesis") for name in NAMES]
 
             # The module files are not needed after the genesis: a joining node fetches the code from its peers.
-            for name in ("counter", "market"):
-                for file in (tmp_path / "manifests" / name).iterdir():
-                    file.unlink()
-            await local.apply(world(3, genesis={"modules": MODULES}, gateway={"replicas": 1}))
+            for name in NAMES:
+                shutil.rmtree(tmp_path / "manifests" / name)
+            await local.apply(world(2, genesis={"modules": MODULES}))
             joined = await local.settled()
-            assert [node.phase for node in joined.nodes if node.node_id.startswith("aurora-2")] == ["Voting"]
-            receipts = await client.submit(adds(ada, 5), wait=True)
-            assert all(receipt["ok"] for receipt in receipts), receipts
+            assert [node.phase for node in joined.nodes if node.node_id == "aurora-1"] == ["Voting"]
+            height = (await local.same_head([*local.validators(), "aurora-gateway-0"]))["height"]
+            assert await answer(client, ada, 1) == 6
 
             head = await local.same_head([*local.validators(), "aurora-gateway-0"])
-            report = await verify(client.url, "--genesis-hash", before.genesis_hash)
+            report = await verify(client.url, *pinned)
             assert (report["height"], report["state_root"]) == (head["height"], head["state_root"])
+            await run_json("export", archive, "--gateway", client.url, *pinned)
+            await check_forks_of_the_running_world(local, client, ada, height)
 
-            archive, copy = tmp_path / "world.tar", tmp_path / "copy"
-            await run_json("export", str(archive), "--gateway", client.url, "--genesis-hash", before.genesis_hash)
-        imported = await run_json(
-            "import", str(archive), "--node-data", str(copy), "--genesis-hash", before.genesis_hash
-        )
-        assert imported["state_root"] == head["state_root"]
+    imported = await run_json("import", archive, "--node-data", str(tmp_path / "copy"), *pinned)
+    assert imported["state_root"] == head["state_root"]
+    await run_json("fork", "--as", "second", "--source", archive, "--data", str(tmp_path / "second"))
+    async with running(tmp_path / "second") as other:
+        assert await answer(other, Agent(ada.signer, world_id="second", actor_id=ada.actor_id), 10) == 16
 
 
 async def test_world_with_a_missing_module_does_not_start(tmp_path: Path) -> None:
-    manifests = tmp_path / "manifests"
-    manifests.mkdir()
-    (manifests / "all.json").write_text(json.dumps(world(1, genesis={"modules": MODULES})))
-    words = ["up", "-f", str(manifests), "--data", str(tmp_path / "world"), "--port", "0"]
-    result = await run_cli(*words)
+    local = LocalWorld(tmp_path, world(1, genesis={"modules": MODULES}))
+    result = await run_cli("up", "-f", str(tmp_path / "manifests"), "--data", str(local.data), "--port", "0")
     assert result.returncode == 1
-    for name in ("counter", "market"):
+    for name in NAMES:
         assert re.search(rf"'{name}'.*kubectl create configmap {name} --from-file", result.stderr)
-    assert not list((tmp_path / "world").glob("genesis.cbor"))
+    assert not (local.data / "genesis.cbor").exists()

@@ -49,33 +49,6 @@ def pids(state: WorldState) -> list[int | None]:
     return [node.pid for node in state.nodes]
 
 
-async def test_generated_certificate_passes_strict_checks_and_is_reissued_without_a_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with LocalWorld(tmp_path, world(1, gateway={"tls": {}})) as local:
-        state = await local.up()
-        ca_file, port = state.access["certificate"]["caFile"], URL(state.gateway).port
-        monkeypatch.setenv("AGENTWORLD_GATEWAY", state.gateway)
-        assert ca_file in "".join((await run_cli("status")).stdout.split())
-        context = ssl.create_default_context(cafile=ca_file)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-
-        def is_valid_for(host: str) -> bool:
-            with socket.create_connection(("127.0.0.1", port), timeout=SECONDS) as plain:
-                try:
-                    context.wrap_socket(plain, server_hostname=host).close()
-                except ssl.SSLCertVerificationError:
-                    return False
-            return True
-
-        assert [is_valid_for(host) for host in ("localhost", "127.0.0.1", "aurora.test")] == [True, True, False]
-        async with GatewayClient(state.gateway, ca_file=ca_file) as client:
-            await client.genesis()
-        await local.apply(world(1, gateway={"tls": {}, "hosts": ["aurora.test"]}))
-        await until(lambda: is_valid_for("aurora.test"), "the new certificate is served")
-        assert pids(await local.settled()) == pids(state)
-
-
 async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner_needs_neither(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,16 +114,42 @@ async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner
         assert not [text for text in (first, second, AUDIT_TOKEN, internal_key, "PRIVATE KEY") if text in shown]
 
 
-async def test_tls_is_turned_on_and_off_without_losing_an_action(tmp_path: Path) -> None:
+async def check_generated_certificate(local: LocalWorld, state: WorldState) -> None:
+    """The certificate passes strict checks, and is issued again for a new host."""
+    ca_file, port = state.access["certificate"]["caFile"], URL(state.gateway).port
+    context = ssl.create_default_context(cafile=ca_file)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+
+    def is_valid_for(host: str) -> bool:
+        with socket.create_connection(("127.0.0.1", port), timeout=SECONDS) as plain:
+            try:
+                context.wrap_socket(plain, server_hostname=host).close()
+            except ssl.SSLCertVerificationError:
+                return False
+        return True
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("AGENTWORLD_GATEWAY", state.gateway)
+        assert ca_file in "".join((await run_cli("status")).stdout.split())
+    assert [is_valid_for(host) for host in ("localhost", "127.0.0.1", "aurora.test")] == [True, True, False]
+    async with GatewayClient(state.gateway, ca_file=ca_file) as client:
+        await client.genesis()
+    await local.apply(world(1, gateway={"tls": {}, "hosts": ["aurora.test"]}))
+    await until(lambda: is_valid_for("aurora.test"), "the new certificate is served")
+
+
+async def test_tls_is_generated_and_turned_off_and_on_without_a_restart_or_a_lost_action(tmp_path: Path) -> None:
     authority = Authority()
     (tmp_path / "ca.crt").write_text(authority.pem)
     team = {"name": "team", "role": "Submit", "secretRef": {"name": "team"}}
     secrets = tls_secret(authority.issue()), secret("team", stringData={"token": AUDIT_TOKEN})
     plain = world(1, gateway={"access": {"tokens": [team]}})
-    async with LocalWorld(tmp_path, plain, secrets[1]) as local:
+    async with LocalWorld(tmp_path, world(1, gateway={"tls": {}})) as local:
         before = await local.up()
-        url = before.gateway
-        secure_url = url.replace("http:", "https:")
+        await check_generated_certificate(local, before)
+
+        await local.apply(plain, secrets[1])
+        url, secure_url = before.gateway.replace("https:", "http:"), before.gateway
         acknowledged: list[str] = []
         is_done = False
 

@@ -19,7 +19,9 @@ import pytest
 from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 from mcp.types import ToolListChangedNotification
+from typer.testing import CliRunner
 
+from agentworld_cli.app import app
 from agentworld_client.agent import connect
 from tests import processes
 from tests.integration.test_dev_command import session
@@ -148,9 +150,9 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
     tmp_path, monkeypatch, text_snapshot
 ):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    async with LocalWorld(tmp_path, world(1)) as local:
+    async with LocalWorld(tmp_path, world(1, gateway={"replicas": 0})) as local:
         await local.up()
-        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client().url)
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.url())
         async with connect(agents=["ada", "bob"]) as (one, other):
             assert (one.id, other.id, one.client) == ("ada", "bob", other.client)
             await asyncio.gather(one.register(1, 1), other.register(2, 2))
@@ -210,13 +212,14 @@ async def test_server_enforces_tokens_and_rate_limits_survives_restarts_and_exit
         pytest.param(["mcp", "-a", "ada,bob"], "--http 0", id="several-agents-on-stdio"),
         pytest.param(["mcp", "-a", "ada,ada", "--http", "0"], "ada", id="duplicate-agent"),
         pytest.param(["mcp", "-a", "ada", "--model", "small"], "--record", id="model-without-record"),
+        pytest.param(["mcp", "-a", "ada", "--http", "0", "--host", "0.0.0.0"], "--tokens", id="beyond-loopback"),
         pytest.param(["transcripts", "nowhere.jsonl"], "nowhere.jsonl", id="missing-transcript"),
         pytest.param(["transcripts", str(TOWN.parent)], str(TOWN.parent), id="directory-without-transcripts"),
     ],
 )
-async def test_invalid_arguments_are_explained(words, token, silent_gateway, text_snapshot):
-    result = await run_cli(*words, "--gateway", silent_gateway)
-    assert (result.returncode, token in result.stderr) == (1, True), result.stderr
+def test_invalid_arguments_are_explained(words, token, silent_gateway, text_snapshot):
+    result = CliRunner().invoke(app, [*words, "--gateway", silent_gateway])
+    assert (result.exit_code, token in result.stderr) == (1, True), result.stderr
     assert re.sub("No such file or directory|Is a directory", "<os error>", result.stderr) == text_snapshot
 
 

@@ -6,36 +6,43 @@ import json
 import re
 import shlex
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.integration.worlds import run_cli, run_fresh_cli
-
-pytestmark = pytest.mark.integration
-
-
-async def json_of(*words: str) -> Any:
-    result = await run_cli(*words, "--output", "json")
-    assert result.returncode == 0, result.stderr
-    return json.loads(result.stdout)
+from agentworld_supervisor.status import WorldState
+from tests.integration.worlds import LocalWorld, output_of, run_cli, run_fresh_cli, run_json, world
 
 
-async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
+async def list_worlds() -> list[dict]:
+    return json.loads(await output_of("list", "--output", "json"))
+
+
+async def check_status(gateway: str) -> None:
+    assert (await run_json("status", "--gateway", gateway))["local_world"]["world"] == "aurora"
+    shown = await output_of("status", "--gateway", gateway)
+    assert "World aurora: running" in shown
+    assert "Node aurora-gateway-0" in shown
+    assert "progress idle:" in shown
+    why = await output_of("consensus", "status", "--node", "aurora-0")
+    assert "ok idle:" in why
+    assert re.search(r"World aurora\b.* aurora-0", why)
+
+
+async def test_default_world_starts_detached_and_its_suggested_commands_status_reset_and_down_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
-    monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     monkeypatch.chdir(tmp_path)
     tried = await run_cli("up", "--dry-run", "--port", "0")
     assert "world/aurora created (dry run)" in tried.stdout, tried.stderr
     assert not (tmp_path / "share").exists()
-    commands = [["down", "aurora"]]
+    local = LocalWorld(tmp_path)
+    local.data = tmp_path / "share/agentworld/aurora"
     try:
         started = await run_fresh_cli("up", "--port", "0", "--detach")
         assert started.returncode == 0, started.stderr
-        (before,) = await json_of("list")
-        assert before["running"]
+        (before,) = await list_worlds()
+        assert (before["world"], before["running"]) == ("aurora", True)
         link = re.search(r"Open the web UI: (\S+/#token=\S+)\n", started.stdout)[1]
         for address in (link, before["gateway"]):
             peers = await run_cli("network", "peers", "--gateway", address)
@@ -51,16 +58,26 @@ async def test_default_world_starts_and_its_suggested_commands_and_reset_work(
             assert result.returncode == 0, result.stderr
             assert (link in result.stdout) == (command == ["status"])
 
-        reset = await run_cli("reset", "--yes")
-        assert reset.returncode == 0, reset.stderr
-        assert not (await json_of("list"))[0]["running"]
+        await output_of("reset", "--yes")
+        assert not (await list_worlds())[0]["running"]
         stopped = await run_cli("module", "list")
         assert (stopped.returncode, "connection refused" in stopped.stderr) == (3, True), stopped.stderr
-        again = await json_of("up", "--port", "0", "--detach")
-        assert again["height"] == 0
-        assert again["genesis_hash"] not in started.stdout
-        assert (tmp_path / "share/agentworld/aurora/tokens/default").read_text().strip() not in link
-    finally:
+
+        manifest = json.dumps(world(1, network={"port": 4002}))
+        again = await run_cli("up", "-f", "-", "--port", "0", "--detach", "--output", "json", typed=manifest)
+        assert again.returncode == 0, again.stderr
+        (ignored,) = [note for note in json.loads(again.stdout)["notices"] if "no effect" in note]
+        assert ignored.startswith("World aurora: spec.network.port ")
+        state = WorldState.from_dict(json.loads(again.stdout))
+        assert (state.phase, state.data, state.height) == ("Running", str(local.data), 0)
+        assert state.genesis_hash not in started.stdout
+        assert local.token not in link
+        await check_status(state.gateway)
+
+        assert "agentworld up aurora" in await output_of("down")
+        assert local.note_processes() == {}
         ended = await run_cli(*commands[-1])
-    assert ended.returncode == 0, ended.stderr
-    assert f"agentworld up {before['world']}" in ended.stdout
+        assert (ended.returncode, "not running" in ended.stderr) == (3, True), ended.stderr
+    finally:
+        await run_cli("down", "aurora")
+        await local.kill()

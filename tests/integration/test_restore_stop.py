@@ -71,35 +71,8 @@ async def worlds(tmp_path: Path) -> AsyncIterator[Restored]:
             yield worlds
 
 
-async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(worlds: Restored) -> None:
-    saved, height = await worlds.bucket_height(), await register(worlds.copy, "drill")
-    lacks = f"the bucket lacks the blocks after {saved}, up to {height}: "
-
-    notice, problem = await down(worlds.copy, interrupts=True)
-    assert "about to take over" in notice
-    assert problem.startswith(lacks)
-
-    await worlds.copy.up()
-    assert await down(worlds.copy, "--skip-takeover") == ("", problem)
-
-    await worlds.copy.up()
-    await worlds.copy.down()  # a second signal
-    assert lacks in " ".join((await worlds.copy.ended()).split())
-    assert worlds.copy.exit_code == 0
-    assert await worlds.bucket_height() == saved
-
-
-async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path: Path) -> None:
-    async with Restored(tmp_path, free_port()).original as local:
-        await local.up()
-        await register(local, "first")
-        _, problem = await down(local, exit_code=1)
-    assert "is unreachable" in problem
-
-
-async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds: Restored) -> None:
+async def check_waiting_world_shows_no_node_as_healthy(worlds: Restored, height: int) -> None:
     await worlds.copy.apply(worlds.with_gateway)
-    height = await register(worlds.copy, "drill")
     await worlds.copy.control().stop()
 
     state = await worlds.copy.when(lambda state: bool(find_takeover_note(state)), "the world waits for its takeover")
@@ -116,6 +89,35 @@ async def test_world_that_waits_for_its_takeover_shows_no_node_as_healthy(worlds
     assert (shown.returncode, "the world aurora is stopping" in shown.stderr) == (3, True), shown.stderr
     assert ("Stopped" in shown.stdout, "to observe" in shown.stdout) == (True, False)
     await down(worlds.copy, "--skip-takeover")
+
+
+async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(worlds: Restored) -> None:
+    saved, height = await worlds.bucket_height(), await register(worlds.copy, "drill")
+    lacks = f"the bucket lacks the blocks after {saved}, up to {height}: "
+
+    notice, problem = await down(worlds.copy, interrupts=True)
+    assert "about to take over" in notice
+    assert problem.startswith(lacks)
+
+    await worlds.copy.up()
+    assert await down(worlds.copy, "--skip-takeover") == ("", problem)
+
+    await worlds.copy.up()
+    await worlds.copy.down()  # a second signal
+    assert lacks in " ".join((await worlds.copy.ended()).split())
+    assert worlds.copy.exit_code == 0
+
+    await worlds.copy.up()
+    await check_waiting_world_shows_no_node_as_healthy(worlds, height)
+    assert await worlds.bucket_height() == saved
+
+
+async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path: Path) -> None:
+    async with Restored(tmp_path, free_port()).original as local:
+        await local.up()
+        await register(local, "first")
+        _, problem = await down(local, exit_code=1)
+    assert "is unreachable" in problem
 
 
 @pytest.mark.long
