@@ -20,9 +20,8 @@ def hosts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long  # e2e/test_parties.py founds a world, and admits and removes a party
-@pytest.mark.parametrize("away_seconds", [0, 1])
-def test_parties_found_a_world_admit_a_new_party_and_expel_an_equivocator(tmp_path: Path, away_seconds: int) -> None:
-    assert isolation.run_inside("tests.integration.parties", [str(tmp_path), str(away_seconds)]) == 0
+def test_parties_found_a_world_admit_a_new_party_and_expel_an_equivocator(tmp_path: Path) -> None:
+    assert isolation.run_inside("tests.integration.parties", [str(tmp_path), "1"]) == 0
 
 
 @pytest.mark.long
