@@ -9,9 +9,9 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import aiohttp
 
@@ -29,7 +29,7 @@ CLI = (sys.executable, "-m", "agentworld_node")
 
 
 class NodeProcess:
-    """A node that runs in a subprocess."""
+    """A node that runs in a subprocess. As a context manager, it is started and finally killed."""
 
     def __init__(self, name: str, config: Path, ports: tuple[int, int], log: Path):
         self.name = name
@@ -41,6 +41,13 @@ class NodeProcess:
         """Environment variables that replace those of the test."""
         self._config = config
         self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.end()
 
     @property
     def url(self) -> str:
@@ -198,6 +205,11 @@ class Cluster:
 
         found: tuple[str, int] = await until(look, f"a writer other than {other_than or 'nobody'}")
         return found
+
+    async def all_report(self, condition: Callable[[dict[str, Any]], object]) -> bool:
+        """Return whether every running node has a status that meets the condition."""
+        statuses = await asyncio.gather(*(node.status() for node in self.nodes.values() if node.runs))
+        return all(status is not None and condition(status) for status in statuses)
 
     async def commit(self, name: str, actions: Sequence[ActionEnvelope]) -> list[dict[str, Any]]:
         """Submit actions to a node, and return the receipts once all are committed."""

@@ -66,19 +66,11 @@ def process(tmp_path_factory):
     node = ProtectedNode(tmp_path_factory.mktemp("protected"))
     # The tests of every route provoke hundreds of refusals in a row, which the node would answer ever more slowly.
     node.variables = build_environment({refusal_pacing: {"REQUEST_CREDITS": 0}})
-    node.start()
-    yield node
-    node.end()
+    with node:
+        yield node
     log = node.log.read_text()
     assert "Traceback" not in log, log
     assert not [secret for secret in (*TOKENS.values(), INTERNAL_KEY.secret, INTERNAL_KEY.token) if secret in log]
-
-
-@pytest.fixture
-async def node(process):
-    await process.apply()
-    await until(process.is_ready, "the node is ready")
-    return process
 
 
 def list_requests():
@@ -341,9 +333,7 @@ async def test_an_observer_with_an_access_file_is_guarded(node):
 
 
 async def test_the_rate_limit_counts_per_token_and_not_per_value_or_address(tmp_path):
-    node = ProtectedNode(tmp_path, rate_limit_per_second=1, rate_limit_burst=100)
-    node.start()
-    try:
+    with ProtectedNode(tmp_path, rate_limit_per_second=1, rate_limit_burst=100) as node:
         rotated, other = "team-rotated-0123456789abcdef", "other-0123456789abcdef0123456"
         tokens = (*GRANTS, grant("team", "Submit", rotated), grant("other", "Submit", other))
         await node.apply(clients=ClientRules(tokens=tokens))
@@ -354,8 +344,6 @@ async def test_the_rate_limit_counts_per_token_and_not_per_value_or_address(tmp_
                 results = await client.submit(registrations(90, prefix=name)[1])
             refusals[name] = {result["error"]["code"] for result in results if "error" in result}
         assert refusals == {"first": set(), "rotated": {"rate_limited"}, "other": set()}
-    finally:
-        node.end()
 
 
 @pytest.mark.parametrize("content", [None, "[]", '{"internalKey": "secret-but-malformed"}'])

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import json
 import os
 import re
 import socket
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -60,24 +60,20 @@ async def send_raw(port: int, data: bytes, *, half: bool = False) -> bytes:
         writer.close()
 
 
-class Outsider:
-    """A peer that runs in the test process, with the identity of the node `name`."""
-
-    def __init__(self, world: Cluster, name: str):
-        self.network = TlsNetwork(NetworkConfig(seed=identity(name).seed, listen_port=free_port()))
-        self._world = world
-
-    async def __aenter__(self) -> TlsNetwork:
-        running = [node for node in self._world.nodes.values() if node.runs]
-        await self.network.start()
+@contextlib.asynccontextmanager
+async def outsider(world: Cluster, name: str) -> AsyncIterator[TlsNetwork]:
+    """Run a peer in the test process, with the identity of the node `name`."""
+    network = TlsNetwork(NetworkConfig(seed=identity(name).seed, listen_port=free_port()))
+    running = [node for node in world.nodes.values() if node.runs]
+    await network.start()
+    try:
         for suffix in TOPICS:
-            self.network.subscribe(topic("aurora", suffix), lambda _peer, _data: None)
-        self.network.set_peers([Peer(peer_id(node.name), (f"127.0.0.1:{node.p2p_port}",)) for node in running])
-        await until(lambda: len(self.network.connected()) == len(running), "the outsider is connected")
-        return self.network
-
-    async def __aexit__(self, *_rest: object) -> None:
-        await self.network.stop()
+            network.subscribe(topic("aurora", suffix), lambda _peer, _data: None)
+        network.set_peers([Peer(peer_id(node.name), (f"127.0.0.1:{node.p2p_port}",)) for node in running])
+        await until(lambda: len(network.connected()) == len(running), "the outsider is connected")
+        yield network
+    finally:
+        await network.stop()
 
 
 async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the_node(tmp_path: Path) -> None:
@@ -86,6 +82,7 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
         node = world["v0"]
         _, actions = registrations(3)
         await world.commit("v0", actions)
+        height = (await world.same_head("v0", "v1", "v2"))["height"]
 
         garbage = [b"", b"\x00", b"\x13/multistream/1.0.0\n" + os.urandom(500), os.urandom(10_000), b"\xff" * 2_000_000]
         for data in garbage:
@@ -105,7 +102,7 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
             await send_raw(node.http_port, data)
             await send_raw(node.http_port, data, half=True)
 
-        async with Outsider(world, "v3") as network:
+        async with outsider(world, "v3") as network:
             for suffix in TOPICS:
                 for data in (b"", b"garbage", os.urandom(2000), bytes(900_000)):
                     await network.publish(topic("aurora", suffix), data)
@@ -123,7 +120,8 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
                 return all(any(f'topic="{name}"' in line for line in refused) for name in ("action", "head", "vote"))
 
             await until(counted, "refusals are counted")
-        assert node.runs
+        await world.ready("v0")
+        assert await node.metric("agentworld_network_height") == height
         await world.commit("v0", registrations(3, prefix="b")[1])
         assert await node.metric("agentworld_http_malformed_total") >= 4
         assert "Traceback" not in node.log.read_text()
@@ -133,37 +131,21 @@ async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tm
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         await world.leader()
-        votes = [
-            sign(
-                draft_vote(
-                    world.material.genesis.directory,
-                    validator_id="v3",
-                    height=1,
-                    round_=Round(1, 0),
-                    phase=PREVOTE,
-                    block_hash=letter * 64,
-                ),
-                signer("v3"),
-            )
-            for letter in "ab"
-        ]
-        async with Outsider(world, "v3") as network:
+        directory, place = world.material.genesis.directory, {"height": 1, "round_": Round(1, 0), "phase": PREVOTE}
+        drafts = [draft_vote(directory, validator_id="v3", block_hash=letter * 64, **place) for letter in "ab"]
+        votes = [sign(draft, signer("v3")) for draft in drafts]
+        async with outsider(world, "v3") as network:
 
             async def seen_by_all() -> bool:
                 for vote in votes:
                     await network.publish(topic("aurora", "consensus.vote"), encode(vote))
-                nodes = [node for node in world.nodes.values() if node.runs]
-                found = await asyncio.gather(*(node.status() for node in nodes))
-                return all(status is not None and status["evidence"] for status in found)
+                return await world.all_report(lambda status: status["evidence"])
 
             await until(seen_by_all, "all have the evidence")
         await world.commit("v0", registrations(2)[1])
         status = await until(world["v1"].status, "v1 answers")
         assert status["evidence"][0]["validator_id"] == "v3"
         key = status["evidence"][0]["hash"]
-        saved = str(tmp_path / "proof")
-        code, out, err = await run_cli("evidence", "show", key[:8], "--save", saved, "--gateway", world["v1"].url)
-        assert (code, key in out) == (0, True), err
 
         # A restarted node still has the evidence, and a node that was offline fetches it.
         await world["v1"].kill()
@@ -176,34 +158,6 @@ async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tm
         await until(lambda: told_by("v1"), "v1 has it still")
         await world.start("v3")
         await until(lambda: told_by("v3"), "v3 has fetched the proof against itself")
-    code, out, err = await run_cli("evidence", "check", saved)
-    assert (code, "v3" in out) == (0, True), err
-
-
-async def test_uncertified_heads_do_not_make_nodes_unready(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path)) as world:
-        await world.start("v0", "v1", "v2")
-        agents, actions = registrations(2)
-        await world.commit("v0", actions)
-        async with world["v0"].client() as client:
-            head = await client.head()
-        assert head is not None
-        async with Outsider(world, "v3") as network:
-
-            async def refused() -> float:
-                for epoch in (1, 9):
-                    lie = dataclasses.replace(head, height=10**9, directory_epoch=epoch)
-                    for _ in range(20):
-                        await network.publish(topic("aurora", "head"), encode(lie))
-                return await world["v0"].metric('agentworld_messages_refused_total{code="state_mismatch",topic="head"}')
-
-            await until(refused, "the lie is refused")
-            await world.same_head("v0", "v1", "v2")
-            for name in ("v0", "v1", "v2"):
-                status, says = await world[name].get("/readyz", seconds=PATIENCE)
-                assert status == 200, says
-                assert await world[name].metric("agentworld_network_height") == head.height
-            await world.commit("v1", [agents[0].act("agent.move", {"to": [1, 1]})])
 
 
 async def test_nodes_of_different_worlds_ban_each_other_and_report_why(

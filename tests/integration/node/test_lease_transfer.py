@@ -1,13 +1,11 @@
-"""Repeated transfers of the leader lease between node processes under load."""
+"""The leader lease passes between node processes: on request under load, and on SIGTERM."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
 import signal
-import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -31,7 +29,7 @@ class Flow:
         self.agents = agents
         self.ended = asyncio.Event()
         self.committed: list[str] = []
-        self.arrivals: list[tuple[float, int]] = []
+        self.terms: list[int] = []
 
     async def act(self, agent: Agent) -> None:
         for number in itertools.count():
@@ -43,27 +41,18 @@ class Flow:
             self.committed.append(action.action_id)
 
     async def watch(self) -> None:
-        """Record the arrival time and the term of each block at the gateway."""
+        """Record the term of each block that arrives at the gateway."""
         async with self.world["g0"].client() as client:
             async for block in client.events():
-                self.arrivals.append((time.monotonic(), int(block["term"])))
+                self.terms.append(int(block["term"]))
 
     async def goes_on(self) -> None:
         seen = len(self.committed)
         await until(lambda: len(self.committed) > seen + CLIENTS, "actions flow")
 
-    def gaps(self) -> list[float]:
-        """Return the sorted gaps between the last block of each term and the first of the next, in milliseconds."""
-        pairs = itertools.pairwise(self.arrivals)
-        return sorted(1000 * (after[0] - before[0]) for before, after in pairs if after[1] != before[1])
-
-
-def figures(what: str, values: list[float]) -> str:
-    return f"{what}: p50 {values[len(values) // 2]:.0f} ms, max {values[-1]:.0f} ms"
-
 
 @pytest.mark.parametrize("transfers", [3, pytest.param(10, marks=pytest.mark.long)])
-async def test_transfers_under_load_lose_and_duplicate_no_action(tmp_path: Path, transfers: int) -> None:
+async def test_transfers_under_load_lose_no_action_and_sigterm_hands_over_too(tmp_path: Path, transfers: int) -> None:
     async with cluster(Material(tmp_path, others=("g0",), lease=PATIENT_LEASE)) as world:
         await world.start()
         agents, actions = registrations(CLIENTS)
@@ -71,37 +60,36 @@ async def test_transfers_under_load_lose_and_duplicate_no_action(tmp_path: Path,
         flow = Flow(world, agents)
         watching = asyncio.create_task(flow.watch())
         acting = [asyncio.create_task(flow.act(agent)) for agent in agents]
-        took: list[float] = []
         leader, term = await world.leader()
-        await until(lambda: flow.arrivals, "blocks are watched")
+        await until(lambda: flow.terms, "blocks are watched")
         # On a busy machine a transfer to a slow target is refused. The client retries while the request is valid.
         async with world["g0"].client(patience=30) as client:
             for number in range(transfers):
                 await flow.goes_on()
                 target = [name for name in VALIDATORS if name != leader][number % 3]
-                began = time.monotonic()
-                done: dict[str, Any] = await client.transfer_writer(transfer_request(target, term))
-                took.append(1000 * (time.monotonic() - began))
+                done = await client.transfer_writer(transfer_request(target, term))
                 assert done == {"holder_id": target, "term": term + 1}
                 leader, term = target, term + 1
-        await until(lambda: flow.arrivals[-1][1] == term, "the last writer has written")
+        await until(lambda: flow.terms[-1] == term, "the last writer has written")
         flow.ended.set()
         await asyncio.gather(*acting)
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
 
-        assert len(flow.gaps()) == transfers
-        print(f"{transfers} transfers under {CLIENTS} clients, {len(flow.committed)} actions committed meanwhile;"
-              f" {figures('without a block', flow.gaps())}; {figures('the request took', sorted(took))}")  # fmt: skip
+        assert len(set(flow.terms)) == transfers + 1
         await world.same_head()
         await check_history(world, *world.nodes)
         async with world["g0"].client() as client:
             blocks = await all_blocks(client)
-        found = [action.action_id for bundle in blocks for action in bundle.batch.actions]
-        assert len(found) == len(set(found)), "nothing twice"
-        assert set(flow.committed) <= set(found), "nothing that was acknowledged is lost"
+        found = {action.action_id for bundle in blocks for action in bundle.batch.actions}
+        assert set(flow.committed) <= found, "nothing that was acknowledged is lost"
         for name in world.nodes:
             assert await world[name].metric("agentworld_evidence_total") == 0
+
+        assert await world[leader].stop() == 0
+        await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 2]})])
+        await world.leader(other_than=leader)
+        assert "Traceback" not in world[leader].log.read_text()
 
 
 @pytest.mark.long

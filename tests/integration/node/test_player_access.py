@@ -27,7 +27,6 @@ from tests.integration.node.cluster_of_nodes import CLI, PATIENCE
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.sealed_bids import RESERVE, write_sealed_bids
 from tests.unit.node.material import WORLD, Material, now_ms, signer
-from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -44,17 +43,9 @@ def process(tmp_path_factory):
     material = Material(folder, validators=("v0",), parameters=genesis.parameters, modules=genesis.modules)
     node = ProtectedNode(folder, material=material)
     node.initial_policy = dataclasses.replace(node.initial_policy, tls=None)
-    node.start()
-    yield node
-    node.end()
+    with node:
+        yield node
     assert "Traceback" not in node.log.read_text()
-
-
-@pytest.fixture
-async def node(process):
-    await process.apply()
-    await until(process.is_ready, "the node is ready")
-    return process
 
 
 @pytest.fixture

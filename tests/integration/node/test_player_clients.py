@@ -10,7 +10,6 @@ import json
 import os
 import signal
 import sys
-from pathlib import Path
 
 import pytest
 from mcp import Client, StdioServerParameters
@@ -24,6 +23,7 @@ from agentworld_control.tickets import TICKET_LIFETIME_MS, TicketKey
 from agentworld_core.access import ClientRules, PlayerRules
 from agentworld_core.errors import Unauthorized
 from agentworld_core.player_claims import CLOCK_SKEW_MS
+from tests import processes
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.integration.test_mcp import call, first_line, mcp_process, on_http
 from tests.integration.worlds import CLI, SECONDS, run_cli
@@ -34,7 +34,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 
 KEY = TicketKey.generate()
-VICTIM = Path(__file__).with_name("rekey_victim.py")
+VICTIM = (sys.executable, "-m", "tests.integration.node.rekey_victim")
 
 
 def players(key: TicketKey) -> PlayerRules:
@@ -47,16 +47,8 @@ def process(tmp_path_factory):
     node.initial_policy = dataclasses.replace(
         node.initial_policy, tls=None, peers="Members", clients=ClientRules(tokens=GRANTS[:2]), players=players(KEY)
     )
-    node.start()
-    yield node
-    node.end()
-
-
-@pytest.fixture
-async def node(process):
-    await process.apply()
-    await until(process.is_ready, "the node is ready")
-    return process
+    with node:
+        yield node
 
 
 def link(node, agent_id: str) -> str:
@@ -98,11 +90,7 @@ async def test_a_stream_and_actions_survive_a_new_token_and_a_new_key_but_not_a_
                 await pod.act("agent.move", to=[next(steps), 0])
             await changing
         await pod.act("agent.move", to=[last := next(steps), 0])
-
-        async def has_seen_all():
-            return last in seen or following.done()
-
-        await until(has_seen_all, "the stream has the last move")
+        await until(lambda: last in seen or following.done(), "the stream has the last move")
         assert seen == [*range(last + 1)]
         await assign_key(team, "pod", None)
         with pytest.raises(GatewayError, match="is banned from this world"):
@@ -190,7 +178,7 @@ async def test_a_kill_at_any_step_of_a_change_keeps_the_identity(node, tmp_path,
             old_key = agent.agent.signer.key_id
         (folder / "seed").rename(folder / "previous")
         (folder / "seed").write_text("n" * 64)
-        victim = await asyncio.create_subprocess_exec(sys.executable, VICTIM, address, str(step), *key_files)
+        victim = await processes.create_subprocess_exec(*VICTIM, address, str(step), *key_files)
         code = await victim.wait()
         assert code in (0, -signal.SIGKILL)
         async with connect(address, key=next(iter(key_files), None)) as agent:

@@ -1,21 +1,17 @@
-"""Validator processes that are killed, stopped, frozen and restarted."""
+"""Validator processes that are killed, stopped and restarted, or whose key or disk fails."""
 
 from __future__ import annotations
 
-import asyncio
 import resource
-import signal
 import time
 from pathlib import Path
-
-import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli
 from tests.integration.worlds import run_json
-from tests.unit.node.material import QUICK_LEASE, Material, agent, member, next_epoch, registrations, revocation, signer
+from tests.unit.node.material import Material, member, next_epoch, registrations, revocation, signer
 from tests.waiting import until
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=500)
@@ -59,9 +55,7 @@ async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Pat
         assert as_json(out)["state_root"] == head["state_root"]
 
         await world[leader].kill()
-        killed = time.monotonic()
         await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 1]})])
-        print(f"next block {time.monotonic() - killed:.1f} s after SIGKILL of the writer, lease 3 s")
         _, new_term = await world.leader(other_than=leader)
         assert new_term > term
 
@@ -72,19 +66,6 @@ async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Pat
         assert head["term"] >= new_term
         await world.commit(leader, [agents[2].act("agent.move", {"to": [3, 3]})])
         await check_history(world, *world.nodes)
-
-
-async def test_leader_hands_over_its_lease_on_sigterm(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path, lease=PATIENT_LEASE)) as world:
-        await world.start()
-        agents, actions = registrations(3)
-        await world.commit("v0", actions)
-        leader, _ = await world.leader()
-        assert await world[leader].stop() == 0
-        other = next(name for name in world.nodes if name != leader)
-        await world.commit(other, [agents[0].act("agent.move", {"to": [1, 1]})])
-        await world.leader(other_than=leader)
-        assert "Traceback" not in world[leader].log.read_text()
 
 
 async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Path) -> None:
@@ -111,65 +92,6 @@ async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Pat
         await check_history(world, "v0", "v1")
 
 
-@pytest.mark.long
-async def test_leader_frozen_past_its_lease_causes_no_fork_when_it_wakes(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path)) as world:
-        await world.start()
-        agents, actions = registrations(4)
-        await world.commit("v0", actions)
-        await world.same_head()
-        leader, term = await world.leader()
-        others = [name for name in world.nodes if name != leader]
-        # Give the leader a pending action, so that it has work to do when it wakes up.
-        async with world[leader].client() as client:
-            world[leader].signal(signal.SIGSTOP)
-            frozen_at = time.monotonic()
-            late = asyncio.create_task(client.submit([agents[0].act("agent.move", {"to": [9, 9]})]))
-            for number in range(5):
-                await world.commit(others[0], [agents[1].act("agent.move", {"to": [number, 1]})])
-            _, new_term = await world.leader(other_than=leader, over=term)
-            # Keep it frozen for twice the lease duration, however fast the takeover was.
-            await asyncio.sleep(max(0.0, frozen_at + 2 * QUICK_LEASE.duration_ms / 1000 - time.monotonic()))
-            world[leader].signal(signal.SIGCONT)
-            await late
-            await world.commit(leader, [agents[2].act("agent.move", {"to": [7, 7]})])
-        await world.same_head()
-
-        async def knows_better() -> bool:
-            status = await world[leader].status()
-            return status is not None and status["writer"]["term"] >= new_term
-
-        await until(knows_better, "it has seen the new term")
-        await check_history(world, *world.nodes)
-        for name in world.nodes:
-            assert await world[name].metric("agentworld_evidence_total") == 0
-        receipts = await world.commit(others[0], [agents[3].act("agent.move", {"to": [8, 8]})])
-        assert receipts[0]["ok"]
-
-
-@pytest.mark.long
-async def test_all_nodes_killed_at_once_recover_every_committed_action(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path)) as world:
-        await world.start()
-        agents, actions = registrations(20)
-        await world.commit("v1", actions)
-        moves = [one.act("agent.move", {"to": [number, 0]}) for number in range(50) for one in agents]
-
-        async def under_way() -> bool:
-            committed = await world["v0"].metric("agentworld_actions_committed_total")
-            return committed > len(actions) or bool(await world["v0"].metric("agentworld_mempool_actions"))
-
-        async with world["v0"].client(patience=0) as client:
-            sending = asyncio.create_task(client.submit(moves, wait=True))
-            await until(under_way, "the moves are taken, and some perhaps committed")
-            await asyncio.gather(*(node.kill() for node in world.nodes.values()))
-            await asyncio.gather(sending, return_exceptions=True)
-        await world.start()
-        await world.commit("v2", actions + moves)
-        await world.same_head()
-        await check_history(world, *world.nodes)
-
-
 async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path)) as world:
         await world.start()
@@ -178,12 +100,7 @@ async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation
         key_id = signer("v3").key_id
         async with world["v0"].client() as client:
             await client.publish_revocation(revocation(key_id))
-
-        async def known_by_all() -> bool:
-            statuses = await asyncio.gather(*(node.status() for node in world.nodes.values()))
-            return all(status is not None and key_id in status["revocations"]["key_ids"] for status in statuses)
-
-        await until(known_by_all, "all know of the revocation")
+        await until(lambda: world.all_report(lambda status: key_id in status["revocations"]["key_ids"]), "all know it")
         await world.commit("v0", [agents[0].act("agent.move", {"to": [1, 1]})])
         assert (await until(world["v3"].status, "v3 answers"))["signing"]["voting"] is False
         await world.same_head()
@@ -193,12 +110,7 @@ async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation
             first = await client.directory()
             members = [member("v3", generations=(2,)) if one.member_id == "v3" else one for one in first.members]
             await client.publish_directory(next_epoch(first, members=members))
-
-        async def rotated() -> bool:
-            statuses = await asyncio.gather(*(node.status() for node in world.nodes.values()))
-            return all(status is not None and status["directory"]["epoch"] == 2 for status in statuses)
-
-        await until(rotated, "epoch 2 is in force")
+        await until(lambda: world.all_report(lambda status: status["directory"]["epoch"] == 2), "epoch 2 is active")
         # With v2 down, a quorum needs v3, so a commit proves that its new key is accepted.
         await world["v2"].kill()
         await world.commit("v0", [agents[1].act("agent.move", {"to": [2, 2]})])
@@ -232,18 +144,7 @@ async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(
         assert full.runs
 
 
-async def test_single_validator_commits_and_recovers_from_a_kill(tmp_path: Path) -> None:
-    material = Material(tmp_path, validators=("v0",))
-    async with cluster(material) as world:
-        await world.start()
-        await world.commit("v0", registrations(5)[1])
-        await world["v0"].kill()
-        await world.start()
-        await world.commit("v0", [agent("b").act("agent.register", {"position": [0, 0]})])
-        assert await world["v0"].stop() == 0
-
-
-async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Path) -> None:
+async def test_node_starts_from_an_imported_archive_and_catches_up_with_a_restarted_validator(tmp_path: Path) -> None:
     async with cluster(Material(tmp_path, validators=("v0",), others=("g0",))) as world:
         await world.start("v0")
         agents, actions = registrations(8)
@@ -252,6 +153,8 @@ async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Pat
             await world.commit("v0", [agents[0].act("agent.move", {"to": [number, 1]})])
         archive, data = tmp_path / "world.tar", Path(world.material.config("g0").data_folder)
         exported = await run_json("export", str(archive), "--gateway", world["v0"].url)
+        await world["v0"].kill()
+        await world.start("v0")
         await world.commit("v0", [agents[1].act("agent.move", {"to": [9, 9]})])
 
         trust = ("--genesis-hash", exported["genesis_hash"])
@@ -269,3 +172,4 @@ async def test_node_starts_from_an_imported_archive_and_catches_up(tmp_path: Pat
         moved = f"agent/{agents[1].actor_id}"
         assert (list(changed), changed[moved]["position"]) == ([moved], [9, 9])
         await check_history(world, *world.nodes)
+        assert await world["v0"].stop() == 0

@@ -19,12 +19,12 @@ import pytest
 
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
+from tests import processes
 from tests.effort import seeds
 from tests.integration.node.production import FAILED, FAULT, KILL, WHOLE, History, create_sandbox
 
 pytestmark = pytest.mark.integration
 
-ROOT = Path(__file__).parents[3]
 LIVES = 4
 ONE = os.environ.get("CRASH_SEED")
 SEEDS = [int(ONE)] if ONE else seeds("CRASH_RUNS", 20, some=1)
@@ -63,15 +63,8 @@ def history() -> History:
 
 @pytest.fixture(scope="module")
 def producer() -> Iterator[Producer]:
-    path = os.pathsep.join((str(ROOT / "node"), str(ROOT)))
-    with subprocess.Popen(
-        [sys.executable, "-m", "tests.integration.node.production"],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "PYTHONPATH": path},
-        cwd=ROOT,
-    ) as process:
+    command = [sys.executable, "-m", "tests.integration.node.production"]
+    with processes.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         yield Producer(process)
         assert process.stdin is not None
         process.stdin.close()

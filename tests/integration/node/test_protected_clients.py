@@ -24,27 +24,11 @@ from agentworld_operator.plan.files import ACCESS_DIR
 from agentworld_util.certificates import describe_certificate
 from agentworld_util.files import write_atomically
 from tests.integration.node.cluster_of_nodes import PATIENCE
-from tests.integration.node.protected_node import INTERNAL_KEY, TOKENS, ProtectedNode, grant
+from tests.integration.node.protected_node import INTERNAL_KEY, TOKENS, grant
 from tests.unit.cli.kubectl.test_commands import Cluster
-from tests.waiting import until
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
 ROTATED = "rotated-0123456789abcdef"
-
-
-@pytest.fixture(scope="module")
-def process(tmp_path_factory):
-    node = ProtectedNode(tmp_path_factory.mktemp("protected"))
-    node.start()
-    yield node
-    node.end()
-
-
-@pytest.fixture
-async def node(process):
-    await process.apply()
-    await until(process.is_ready, "the node is ready")
-    return process
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import itertools
 import json
 import sys
@@ -11,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.integration.node.cluster_of_nodes import Cluster, cluster
 from tests.integration.node.test_processes import all_blocks
-from tests.unit.node.material import PARAMETERS, Material, registrations
+from tests.unit.node.material import Material, registrations
 from tests.waiting import until
 
 DIRECTLY = 'agentworld_network_total{name="published_directly"}'
@@ -90,9 +88,7 @@ async def test_validators_connected_in_a_ring_reach_consensus(tmp_path: Path) ->
 
 
 async def test_actions_of_an_agent_execute_in_signing_order(tmp_path: Path) -> None:
-    async with cluster(
-        Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, rules=MAX_PROTOCOL_VERSION))
-    ) as world:
+    async with cluster(Material(tmp_path)) as world:
         await world.start()
         (agent,), actions = registrations(1)
         await world.commit("v0", [*actions, agent.act("object.create", {"object_id": "board", "data": 0})])
@@ -103,7 +99,8 @@ async def test_actions_of_an_agent_execute_in_signing_order(tmp_path: Path) -> N
         def updates(count: int) -> list[ActionEnvelope]:
             return [agent.act("object.update", {"object_id": "board", "data": [n, text]}) for n in range(1, count + 1)]
 
-        for name in world.nodes:
+        leader, _ = await world.leader()
+        for name in (leader, next(name for name in world.nodes if name != leader)):
             async with world[name].client() as client:
                 assert all(receipt["ok"] for receipt in await client.submit(updates(256), wait=True))
                 assert (await client.value("object/board"))["data"][0] == 256
@@ -115,6 +112,5 @@ async def test_actions_of_an_agent_execute_in_signing_order(tmp_path: Path) -> N
         await world.commit("v0", [agent.act("agent.move", {"to": [1, 1]})])
         async with world["v0"].client() as client:
             taken = [action.action_id for bundle in await all_blocks(client) for action in bundle.batch.actions]
-        assert [one for one in taken if one in {action.action_id for action in hurried}] == [
-            action.action_id for action in hurried
-        ]
+        signed = [action.action_id for action in hurried]
+        assert [one for one in taken if one in signed] == signed

@@ -32,19 +32,14 @@ CLOCKS = re.compile(r'"(height|next|time_ms|now_ms|clock_ms|clock_now_ms)": ?\d+
 
 
 @pytest.fixture
-async def node(tmp_path):
+def process(tmp_path):
     genesis = World(RULES)._chain.genesis
     parameters = dataclasses.replace(genesis.parameters, random_seed="", beat_ms=0)
     material = Material(tmp_path, validators=("v0",), parameters=parameters, modules=genesis.modules)
-    process = ProtectedNode(tmp_path, material=material)
-    process.initial_policy = dataclasses.replace(process.initial_policy, tls=None)
-    process.start()
-    try:
-        await process.apply()
-        await until(process.is_ready, "the node is ready")
-        yield process
-    finally:
-        process.end()
+    node = ProtectedNode(tmp_path, material=material)
+    node.initial_policy = dataclasses.replace(node.initial_policy, tls=None)
+    with node:
+        yield node
 
 
 async def try_every_route(node, player, action_id):

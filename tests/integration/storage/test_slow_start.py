@@ -17,23 +17,7 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
-# Simulates a long history: the batches are small, and the node hangs after it has copied 300 rows.
-SLOW_NODE = """
-import itertools, threading
-from agentworld_cli import main
-from agentworld_node.ledger import copy_job
-
-split_content, count = copy_job.split_content, itertools.count()
-
-def hang_eventually(*row):
-    if next(count) == 300:
-        print("hanging", flush=True)
-        threading.Event().wait()
-    return split_content(*row)
-
-copy_job.BATCH_ROWS, copy_job.split_content = 100, hang_eventually
-main()
-"""
+SLOW_NODE = (sys.executable, "-m", "tests.integration.storage.slow_node")
 
 
 def pad_and_damage(path: Path) -> None:
@@ -77,7 +61,7 @@ async def test_rebuild_answers_probes_and_resumes_after_a_kill(tmp_path: Path) -
 
         arguments = node.command()[3:]
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(node, "command", lambda: (sys.executable, "-c", SLOW_NODE, *arguments))
+            patched.setattr(node, "command", lambda: (*SLOW_NODE, *arguments))
             first, second = await percent_when_killed(node), await percent_when_killed(node)
         assert 20 < first < 40 < second < 70
 
