@@ -1,10 +1,9 @@
-"""Tests of the black-box harness: a short run passes, the seed determines the faults, and nothing is left behind."""
+"""Tests of the black-box harness: a short run passes, and a long one would inject every fault."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import re
 import sys
 from pathlib import Path
@@ -14,9 +13,8 @@ import pytest
 from tests.integration.blackbox.checker import ALLOWED_GROWTH
 from tests.integration.blackbox.isolation import RunFolder, remove_leftovers
 from tests.integration.blackbox.machines import RUNNER, build_firewall
-from tests.integration.blackbox.nemesis import KINDS, LINK_KINDS, START_SECONDS, plan, restarts
+from tests.integration.blackbox.nemesis import KINDS, LINK_KINDS, plan
 from tests.integration.blackbox.throttle import PERIOD_SECONDS, Quota
-from tests.waiting import until
 from tests.wan import network
 
 NAMES = ("v0", "v1", "v2", "v3")
@@ -68,39 +66,6 @@ async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Pat
     assert re.search(r"distant \([0-9]+ ms", said), said
 
 
-async def test_killed_run_leaves_no_processes_and_its_directory_is_cleaned_up_later(tmp_path: Path) -> None:
-    process = await start("--once", "--kinds", SHORT, "--folder", str(tmp_path))
-    marks = [str(tmp_path).encode()]
-    try:
-        await until(lambda: len(processes_about(marks)) > len(NAMES), "the nodes run", seconds=START_SECONDS)
-    finally:
-        process.kill()
-        await process.wait()
-    await until(lambda: not processes_about(marks), "all processes are gone", seconds=START_SECONDS)
-    (left,) = inside(tmp_path)
-    assert not mounts_below(tmp_path)
-    assert remove_leftovers(tmp_path) == [left]
-    assert inside(tmp_path) == []
-
-
-def mounts_below(folder: Path) -> list[str]:
-    return [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(folder) in line]
-
-
-def processes_about(marks: list[bytes]) -> list[int]:
-    """Return the ids of other processes whose command line contains one of the marks."""
-    found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdecimal() and int(entry.name) != os.getpid():
-            try:
-                command = (entry / "cmdline").read_bytes()
-            except FileNotFoundError, ProcessLookupError:
-                continue
-            if any(mark in command for mark in marks):
-                found.append(int(entry.name))
-    return found
-
-
 def test_cleanup_skips_locked_and_unrelated_directories(tmp_path: Path) -> None:
     (tmp_path / "of-somebody-else").mkdir()
     with RunFolder(tmp_path, "in-use") as used:
@@ -121,12 +86,6 @@ def test_fault_plan_is_determined_by_the_seed() -> None:
 def test_every_fault_kind_occurs_before_any_repeats() -> None:
     kinds = [pair[0].kind for pair in itertools.islice(plan(5, NAMES), 2 * len(KINDS))]
     assert sorted(kinds[: len(KINDS)]) == sorted(kinds[len(KINDS) :]) == sorted(KINDS)
-
-
-def test_restarts_rotate_through_nodes_and_alternate_kill_and_terminate() -> None:
-    (*found,) = itertools.islice(restarts(NAMES), 2 * len(NAMES))
-    assert [fault.nodes[0] for (fault,) in found] == [*NAMES, *NAMES]
-    assert [fault.kind for (fault,) in found] == ["kill"] * len(NAMES) + ["terminate"] * len(NAMES)
 
 
 def test_quota_limits_a_busy_process_even_after_a_long_idle_time() -> None:

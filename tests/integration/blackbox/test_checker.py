@@ -67,29 +67,13 @@ def everywhere(history: History, height: int, **changes: object) -> None:
         ledger[height - 1] = dataclasses.replace(ledger[height - 1], **changes)  # type: ignore[arg-type]
 
 
-def lost(history: History) -> None:
-    everywhere(history, 7, actions=("a7",))
-
-
 def moved(history: History) -> None:
     everywhere(history, 7, actions=("a7",))
     everywhere(history, 8, actions=("a8", "b8", "b7"))
 
 
-def doubled(history: History) -> None:
-    everywhere(history, 9, actions=("a9", "b9", "a3"))
-
-
-def doubled_in_a_block(history: History) -> None:
-    everywhere(history, 9, actions=("a9", "b9", "a9"))
-
-
-def invented(history: History) -> None:
-    everywhere(history, 9, actions=("a9", "b9", "nobody-sent-this"))
-
-
-def forked_reads(history: History) -> None:
-    history.reads.append(read("v2", 11, 11.5, block_hash="another"))
+def acknowledged_again(history: History) -> None:
+    history.acknowledged.append(Acknowledged(action_id="a4", height=5, node="v2", began=8.0, ended=8.1))
 
 
 def forked_ledger(history: History) -> None:
@@ -100,57 +84,9 @@ def forked_follower(history: History) -> None:
     history.follows["v1"][4] = read("v1", 5, 5.0, block_hash="another")
 
 
-def another_root(history: History) -> None:
-    history.reads.append(read("v2", 11, 11.5, state_root="another"))
-
-
-def gone_back(history: History) -> None:
-    history.reads.append(read("v2", 9, 15.0))
-
-
-def lower_term(history: History) -> None:
-    history.reads.append(read("v2", 15, 15.5, term=1))
-
-
-def skipped(history: History) -> None:
-    del history.follows["v1"][6]
-
-
-def handed_out_again(history: History) -> None:
-    history.follows["v1"].insert(6, history.follows["v1"][5])
-
-
-def sent_after_but_ordered_before(history: History) -> None:
-    history.sent["a10"] = 15.0
-
-
-def overtaken(history: History) -> None:
-    history.signed["ada"] = ["a4", "a7", "lost", "b5"]
-
-
-def another_parent(history: History) -> None:
-    everywhere(history, 12, parent_hash="hash-9")
-
-
 def hole(history: History) -> None:
     for ledger in history.ledgers.values():
         del ledger[11]
-
-
-def fenced_off(history: History) -> None:
-    everywhere(history, 12, term=1, proposer="v0")
-
-
-def two_writers(history: History) -> None:
-    everywhere(history, 12, proposer="v1")
-
-
-def after_the_turns(history: History) -> None:
-    everywhere(history, 11, proposer="v1", attempt=3)
-
-
-def behind(history: History) -> None:
-    del history.ledgers["v3"][-1]
 
 
 def replayed_to_another_root(history: History) -> None:
@@ -182,20 +118,8 @@ def flood(history: History, *, waits_from: int, waits_until: int) -> None:
     history.sent[f"a{waits_until}"] = waits_from - 0.5
 
 
-def delayed(history: History) -> None:
-    flood(history, waits_from=4, waits_until=19)
-
-
 def refused(history: History) -> None:
     history.acknowledged[5] = dataclasses.replace(history.acknowledged[5], refusal="rule_failed: purses failed")
-
-
-def set_aside(history: History) -> None:
-    history.set_aside.append("a5")
-
-
-def noted(history: History) -> None:
-    history.noted.append(("EXIT", "v2"))
 
 
 def used(minutes: int, **by_minute: Callable[[int], float]) -> list[Usage]:
@@ -207,53 +131,43 @@ def used(minutes: int, **by_minute: Callable[[int], float]) -> list[Usage]:
     ]
 
 
-def leaking(history: History) -> None:
-    history.usage = used(31, memory=lambda minute: 100 + 2.5 * minute)
-
-
-def never_pruned(history: History) -> None:
-    history.usage = used(31, disk=lambda minute: 5 + 20 * minute)
-
-
-def left_open(history: History) -> None:
-    history.usage = used(31, descriptors=lambda minute: 50 + 2 * minute)
-
-
-MISTAKES: list[tuple[Callable[[History], None], set[str]]] = [
-    (lost, {"LOST"}),
-    (moved, {"LOST"}),
-    (doubled, {"DOUBLED"}),
-    (doubled_in_a_block, {"DOUBLED"}),
-    (invented, {"INVENTED"}),
-    (forked_reads, {"FORK"}),
-    (forked_ledger, {"FORK"}),
-    (forked_follower, {"FORK"}),
-    (another_root, {"FORK"}),
-    (gone_back, {"BACK"}),
-    (lower_term, {"BACK"}),
-    (skipped, {"GAP"}),
-    (handed_out_again, {"GAP"}),
-    (sent_after_but_ordered_before, {"ORDER"}),
-    (overtaken, {"OVERTAKEN"}),
-    (another_parent, {"LINK"}),
-    (hole, {"LINK", "LOST"}),
-    (fenced_off, {"STALE"}),
-    (two_writers, {"STALE"}),
-    (after_the_turns, {"STALE"}),
-    (behind, {"UNEQUAL"}),
-    (replayed_to_another_root, {"REPLAY"}),
-    (not_replayed, {"REPLAY"}),
-    (stuck_for_long, {"STUCK"}),
-    (stuck_for_ever, {"STUCK"}),
-    (halted, {"HALTED"}),
-    (delayed, {"DELAYED"}),
-    (refused, {"REFUSED"}),
-    (set_aside, {"REFUSED"}),
-    (noted, {"EXIT"}),
-    (leaking, {"GROWS"}),
-    (never_pruned, {"GROWS"}),
-    (left_open, {"GROWS"}),
-]
+MISTAKES: dict[str, tuple[Callable[[History], object], str]] = {
+    "lost": (lambda history: everywhere(history, 7, actions=("a7",)), "LOST"),
+    "moved": (moved, "LOST"),
+    "acknowledged at two heights": (acknowledged_again, "LOST"),
+    "doubled": (lambda history: everywhere(history, 9, actions=("a9", "b9", "a3")), "DOUBLED"),
+    "doubled in a block": (lambda history: everywhere(history, 9, actions=("a9", "b9", "a9")), "DOUBLED"),
+    "invented": (lambda history: everywhere(history, 9, actions=("a9", "b9", "nobody-sent-this")), "INVENTED"),
+    "forked reads": (lambda history: history.reads.append(read("v2", 11, 11.5, block_hash="another")), "FORK"),
+    "forked ledger": (forked_ledger, "FORK"),
+    "forked follower": (forked_follower, "FORK"),
+    "another root": (lambda history: history.reads.append(read("v2", 11, 11.5, state_root="another")), "FORK"),
+    "gone back": (lambda history: history.reads.append(read("v2", 9, 15.0)), "BACK"),
+    "lower term": (lambda history: history.reads.append(read("v2", 15, 15.5, term=1)), "BACK"),
+    "skipped": (lambda history: history.follows["v1"].pop(6), "GAP"),
+    "handed out again": (lambda history: history.follows["v1"].insert(6, history.follows["v1"][5]), "GAP"),
+    "sent after but ordered before": (lambda history: history.sent.update(a10=15.0), "ORDER"),
+    "overtaken": (lambda history: history.signed.update(ada=["a4", "a7", "lost", "b5"]), "OVERTAKEN"),
+    "another parent": (lambda history: everywhere(history, 12, parent_hash="hash-9"), "LINK"),
+    "hole": (hole, "LINK LOST"),
+    "fenced off": (lambda history: everywhere(history, 12, term=1, proposer="v0"), "STALE"),
+    "two leaders": (lambda history: everywhere(history, 12, proposer="v1"), "STALE"),
+    "after the turns": (lambda history: everywhere(history, 11, proposer="v1", attempt=3), "STALE"),
+    "behind": (lambda history: history.ledgers["v3"].pop(), "UNEQUAL"),
+    "replayed to another root": (replayed_to_another_root, "REPLAY"),
+    "not replayed": (not_replayed, "REPLAY"),
+    "stuck for long": (stuck_for_long, "STUCK"),
+    "stuck for ever": (stuck_for_ever, "STUCK"),
+    "halted": (halted, "HALTED"),
+    "delayed": (lambda history: flood(history, waits_from=4, waits_until=19), "DELAYED"),
+    "refused": (refused, "REFUSED"),
+    "set aside": (lambda history: history.set_aside.append("a5"), "REFUSED"),
+    "noted": (lambda history: history.noted.append(("EXIT", "v2")), "EXIT"),
+    "leaking": (lambda history: history.usage.extend(used(31, memory=lambda minute: 100 + 2.5 * minute)), "GROWS"),
+    "never pruned": (lambda history: history.usage.extend(used(31, disk=lambda minute: 5 + 20 * minute)), "GROWS"),
+    "left open": (lambda history: history.usage.extend(used(31, descriptors=lambda minute: 50 + 2 * minute)), "GROWS"),
+}
+"""Each function that plants a mistake in a valid history, with the checks that must report it."""
 
 
 def checks_of(history: History) -> set[str]:
@@ -271,16 +185,16 @@ def test_other_validators_may_propose_after_the_leaders_attempts() -> None:
     assert check_history(history, patience=PATIENCE) == []
 
 
-@pytest.mark.parametrize(("plant", "checks"), MISTAKES, ids=[plant.__name__ for plant, _ in MISTAKES])
-def test_planted_violation_is_reported(plant: Callable[[History], None], checks: set[str]) -> None:
+@pytest.mark.parametrize(("plant", "checks"), MISTAKES.values(), ids=MISTAKES)
+def test_planted_violation_is_reported(plant: Callable[[History], object], checks: str) -> None:
     history = valid_history()
     plant(history)
-    assert checks_of(history) == checks
+    assert checks_of(history) == set(checks.split())
 
 
 def test_every_check_has_a_planted_violation() -> None:
     noted_by_the_runner = {"UNREADY", "SILENT", "TRACE", "ACCUSED", "UNCORRECTED", "UNUSED"}
-    assert set().union(*(checks for _, checks in MISTAKES)) | noted_by_the_runner == set(CHECKS)
+    assert set().union(*(checks.split() for _, checks in MISTAKES.values())) | noted_by_the_runner == set(CHECKS)
 
 
 def test_blocks_may_stop_when_starvation_comes_with_another_fault() -> None:
@@ -314,12 +228,6 @@ def test_unacknowledged_action_may_be_lost_or_committed() -> None:
     history.sent |= {"never": 3.0, "unheard": 3.0}
     everywhere(history, 9, actions=("a9", "b9", "unheard"))
     assert checks_of(history) == set()
-
-
-def test_acknowledgments_with_different_heights_are_reported_as_lost() -> None:
-    history = valid_history()
-    history.acknowledged.append(Acknowledged(action_id="a4", height=5, node="v2", began=8.0, ended=8.1))
-    assert checks_of(history) == {"LOST"}
 
 
 def test_recovery_is_not_checked_if_another_fault_interrupts_it() -> None:
