@@ -15,6 +15,8 @@ NODE_MODULES = (
     "uvloop",
     "agentworld_cli.foreground",
     "agentworld_node.node",
+    "agentworld_node.place",
+    "agentworld_node.api.port_record",
     "agentworld_node.api.server",
     "agentworld_node.api.startup_server",
     "agentworld_node.snapshots.recovery",

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import logging
 import os
 import shlex
@@ -134,6 +135,10 @@ class Supervisor:
         self._share_links = ShareLinks(self._world_dir.folder, self.gateway_endpoint)
         self._share_lock = asyncio.Lock()
         self._reconciler: WorldReconciler | None = None
+
+    @functools.cached_property
+    def _version(self) -> str:
+        return metadata.version("agent-world")  # cached, because this parses a file
 
     def gateway_endpoint(self) -> Endpoint:
         """Return the endpoint at which the supervisor reaches the gateway. Raise NotAvailable before ``run``."""
@@ -618,7 +623,7 @@ class Supervisor:
             token=control.token,
             world=self.state.world,
             gateway=self.state.gateway,
-            version=metadata.version("agent-world"),
+            version=self._version,
         )
         write_record(self._world_dir.folder, record)
 

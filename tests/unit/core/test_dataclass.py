@@ -30,6 +30,9 @@ def make_class(decorator, options):
         weight: int = 1
         tags: list[str] = dataclasses.field(default_factory=list)
         caught: str = dataclasses.field(default="", compare=False, repr=False)
+        self: str = dataclasses.field(default="", kw_only=True)
+        bites: int = dataclasses.field(default=3, init=False)
+        scars: tuple[str, ...] = dataclasses.field(default_factory=tuple, init=False)
 
         def __post_init__(self):
             if self.weight < 0:
@@ -47,6 +50,7 @@ def test_behavior_matches_the_standard_library(options):
             cls(name="perch", weight=-1)
         return [
             str(inspect.signature(cls)),
+            one.tags is cls(name="perch").tags,
             repr(one),
             one == cls(name="perch", weight=2),
             one != cls(name="perch", weight=3),
