@@ -168,6 +168,16 @@ def set_up(checkout, lock, *, status=0, **variables):
     return done.stdout + done.stderr
 
 
+def test_the_demo_gets_the_newest_python_that_runs_and_the_tests_get_the_pinned_one(checkout):
+    (checkout / ".python-version").write_text("3.17\n")
+    for minor, script in {16: "echo old", 17: "echo pinned", 18: "echo newest", 19: "exit 127"}.items():
+        (checkout / f"python3.{minor}").write_text(f"#!/bin/sh\n{script}\n")
+        (checkout / f"python3.{minor}").chmod(0o755)
+    variables = {"PATH": f"{checkout}:/usr/bin:/bin", "PYTHON": ""}
+    chosen = [run([checkout / "hack/setup", "--python", lock], checkout, **variables) for lock in ("node", "test")]
+    assert [done.stdout.strip() for done in chosen] == ["newest", "pinned"]
+
+
 @pytest.mark.long
 def test_setup_of_the_quick_tests_keeps_the_development_environment(checkout):
     assert "uv failed" not in set_up(checkout, "test")
