@@ -69,10 +69,15 @@ def _may_start_supervisor(words: list[str]) -> bool:
 
 def _run_with_fork_server(name: str) -> None:
     """Run a command whose child processes share its imports. It has not read any manifest or key yet."""
+    import gc
+
+    gc.disable()  # the imported objects live until exit, and a later collection would copy the shared memory
     # The CLI's own modules come later, because they adapt to the terminal, which the child processes do not have.
     import agentworld_supervisor.supervisor  # noqa: F401
     from agentworld_supervisor.launcher import FORK_SERVER
 
+    gc.freeze()
+    gc.enable()
     FORK_SERVER.fork_from_here()
     try:
         _run_command(name)
@@ -81,16 +86,25 @@ def _run_with_fork_server(name: str) -> None:
 
 
 def _run_command(name: str) -> None:
-    from agentworld_cli.app import main as run
+    from agentworld_cli import lazy_imports
+
+    is_lazy = name == "agentworld" and lazy_imports.enable_for(sys.argv[1:])
     from agentworld_cli.error_handler import guarded
     from agentworld_cli.release import checked_version, checks_data_format, print_version
     from agentworld_cli.stored_help import find_help
 
     if (help_text := find_help(name, sys.argv[1:])) is not None:
         guarded(lambda: sys.stdout.write(f"{help_text}\n"))
-    elif name == "agentworld" and sys.argv[1:] in (["version"], ["--version"]) and not checks_data_format():
+        return
+    if name == "agentworld" and sys.argv[1:] in (["version"], ["--version"]) and not checks_data_format():
         guarded(lambda: print_version(checked_version()))  # the parser of arguments is slow to import
-    elif name == "agentworld":
+        return
+    from agentworld_cli.app import main as run
+
+    if is_lazy:
+        # Its import makes rich and logging escape control characters, which must happen before their first use.
+        import agentworld_cli.output  # noqa: F401
+    if name == "agentworld":
         run()
     else:
         from agentworld_cli.kubectl.commands import plugin

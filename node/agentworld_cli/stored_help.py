@@ -11,9 +11,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import typer
-from typer.core import TyperCommand
-
 HELP_OPTIONS = ("-h", "--help")
 MAX_WIDTH = 120
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": [*HELP_OPTIONS], "max_content_width": MAX_WIDTH}
@@ -27,6 +24,9 @@ def find_help(program: str, words: Sequence[str]) -> str | None:
     calls = json.loads(RECORDINGS.read_bytes()).get(" ".join([program, *words[:-1]]))
     if calls is None:
         return None
+    import typer  # `--version` does not need it
+    from typer.core import TyperCommand
+
     formatter = typer.Context(TyperCommand(program), **CONTEXT_SETTINGS).make_formatter()
     for method, *arguments in calls:
         if method == "write_dl":

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp", "agentworld_client.access.certificate_checks"]
+
 import email.utils
 import json
 import ssl
@@ -12,7 +14,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from agentworld_client.access.credentials import NodeIdentityMismatch
+from agentworld_client.access.certificate_checks import NodeIdentityMismatch
 from agentworld_client.access.links import split_link
 from agentworld_client.nodes.startup import Startup
 from agentworld_client.scripts.fuel_advice import correct_remedy

@@ -4,6 +4,7 @@ A SIGTERM handler is installed before the operator is imported, which takes seco
 1, and the kernel drops every signal that PID 1 has no handler for.
 """
 
+import gc
 import logging
 import os
 import signal
@@ -17,8 +18,11 @@ def main() -> None:
     # Nothing needs a graceful shutdown yet. The event loop replaces this handler when it starts.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     need_extra("operator", "kopf", "kubernetes")
+    gc.disable()  # the imported objects live until exit, so scanning them only takes time
     from agentworld_operator.app import main as run
 
+    gc.freeze()
+    gc.enable()
     try:
         run()
     except SystemExit as exit_request:

@@ -1,4 +1,7 @@
-"""Run a world on the newest Python that pyproject.toml lists. The other tests use the oldest available one."""
+"""Run every command on the newest Python that pyproject.toml lists, where imports are lazy.
+
+The other tests use the version in .python-version.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,9 @@ import functools
 import json
 import os
 import re
+import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tomllib
@@ -15,11 +20,69 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_cli.registry import MODULES
+from tests.waiting import wait_until
+
 ROOT = Path(__file__).resolve().parents[2]
 BUILD = Path("build", "newest-python")  # reused across runs
 SECONDS = 600
+LAKE = ROOT / "examples/modules/lake/lake.py"
 
 Run = Callable[..., str]
+
+UNTIL_INTERRUPTED = 130
+COMMANDS = [
+    # The command, its exit code, and a part of its output. A command that needs more than this world shows a refusal.
+    ("version", 0, "agentworld"),
+    ("init aurora", 0, "world.yaml"),
+    ("up --detach --port 0", 0, "Open the web UI"),
+    ("keys generate ada.pem", 0, "ada.pem"),
+    ("submit --key ada.pem --agent ada agent.register position=[3,4]", 0, "committed"),
+    ("dev lake.py --gateway {gateway}", UNTIL_INTERRUPTED, "is active"),
+    ("module list", 0, "lake"),
+    ("proposal list", 0, "1"),
+    ("status", 0, "World aurora: running"),
+    ("list", 0, "aurora"),
+    ("apply --dry-run", 0, "unchanged"),
+    ("time pause", 0, "paused"),
+    ("inspect state lake", 0, "fish"),
+    ("types python", 0, "lake.fish"),
+    ("follow --from 1 --no-follow", 0, "ada"),
+    ("events", 0, "agent.registered"),
+    ("diff 0 1", 0, "ada"),
+    ("debug 1", 1, "the block has no beat"),
+    ("export world.tar", 0, "world.tar"),
+    ("verify --replay", 0, "replayed"),
+    ("compare world.tar --source world.tar", 0, "identical"),
+    ("show world.tar --port 0", UNTIL_INTERRUPTED, "http://127.0.0.1"),
+    ("import world.tar --node-data imported", 0, "imported"),
+    ("store check --node-data imported", 0, "intact"),
+    ("fork --as other --source world.tar --data other", 0, "other"),
+    ("directory verify", 0, "epoch"),
+    ("audit tail", UNTIL_INTERRUPTED, "directory epoch 1"),
+    ("evidence list", 0, "voted twice"),
+    ("effect list", 0, "effect"),
+    ("network peers", 0, "aurora-0"),
+    ("consensus status", 0, "aurora-0"),
+    ("revocations status", 0, "aurora-0"),
+    ("alerts list", 0, "aurora-0"),
+    ("dead-letters list", 0, "dead letter"),
+    ("leader transfer --to nobody", 1, "nobody"),
+    ("governance prepare directory --out draft.cbor", 0, "draft.cbor"),
+    ("accounts ada@example.com --issuer https://127.0.0.1:1 --id-claim email", 0, "u-"),
+    ("share --off", 0, "shar"),
+    ("invite", 1, "is not a shared world"),
+    ("card ada --address 127.0.0.1:1 --data party", 0, "ada.card"),
+    ("bootstrap commons world.yaml --data party", 1, "card"),
+    ("join nonsense --data party", 1, "invitation"),
+    ("observe --world aurora --genesis-hash nonsense --peer 127.0.0.1:1", 1, "genesis"),
+    ("node --config world.yaml", 1, "error"),
+    ("mcp --agent ada", 1, "[mcp]"),
+    ("transcripts world.yaml", 4, "world.yaml"),
+    ("restore nonsense --data restored", 1, "nonsense"),
+    ("down", 0, "stopped"),
+    ("reset --yes", 0, "aurora"),
+]
 
 
 def run(*command: object, **environment: str) -> str:
@@ -90,13 +153,75 @@ def exercise_world(agentworld: Run, folder: Path, *manifests: object) -> str:
     return started
 
 
-def test_a_world_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
-    assert "libp2p" not in exercise_world(agentworld, tmp_path)
+def test_the_table_has_every_command() -> None:
+    assert {line.split()[0] for line, _, _ in COMMANDS} == set(MODULES)
+
+
+def run_command(line: str, folder: Path, *, gateway: str, interrupt_at: str | None) -> tuple[int, str]:
+    """Run a command in a project's directory, and return its exit code and output."""
+    command = [ROOT / BUILD / "environment/bin/agentworld", *shlex.split(line.format(gateway=gateway))]
+    variables = {"XDG_DATA_HOME": str(folder / "share"), "AGENTWORLD_GATEWAY": gateway, "AGENTWORLD_DEBUG": "1"}
+    output = folder / "output"
+    with output.open("wb") as file:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+        process = subprocess.Popen(command, cwd=folder, env=os.environ | variables, **streams)
+    try:
+        if interrupt_at is not None:
+            wait_until(lambda: process.poll() is not None or interrupt_at in output.read_text(), f"{line} has started")
+            process.send_signal(signal.SIGINT)
+        return process.wait(SECONDS), output.read_text()
+    finally:
+        process.kill()
+        process.wait()
+
+
+def test_every_command_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
+    shutil.copy(LAKE, tmp_path)
+    gateway, failures = "", []
+    try:
+        for line, expected_code, text in COMMANDS:
+            is_endless = expected_code == UNTIL_INTERRUPTED
+            code, output = run_command(line, tmp_path, gateway=gateway, interrupt_at=text if is_endless else None)
+            has_right_code = code == expected_code or (is_endless and code == 0)
+            if not has_right_code or text not in output or "Traceback" in output:
+                failures.append(f"`agentworld {line}` ended with {code}:\n{output}")
+            if line.startswith("up "):
+                assert not failures, failures[0]
+                assert "libp2p" not in output
+                gateway = re.findall(r"http://127\.0\.0\.1:\d+", output)[0]
+            if line == "down":
+                logs = [*tmp_path.rglob("supervisor.log"), *tmp_path.rglob("nodes/*/log")]
+                assert logs
+                failures += [str(log) for log in logs if "Traceback" in log.read_text()]
+    finally:
+        if any(tmp_path.rglob("supervisor.json")):
+            run_command("down", tmp_path, gateway=gateway, interrupt_at=None)
+    assert not failures, "\n".join(failures)
+
+
+LAZY_IMPORTS = """
+import sys
+from agentworld.world import World
+World([sys.argv[1]]).agent("ada").act("lake.fish", nets=1)
+assert "aiohttp" not in sys.modules
+assert sys.get_lazy_imports() == "normal"
+
+from agentworld_cli import lazy_imports
+assert not lazy_imports.enable_for(["follow"]) and lazy_imports.enable_for(["status"])
+import colorsys
+assert "colorsys" in sys.modules, "the user's code stays eager"
+import agentworld_cli.commands.status
+assert "agentworld_supervisor.manifests" not in sys.modules
+"""
+
+
+def test_a_world_in_a_process_and_a_short_command_import_only_what_they_use(agentworld: Run) -> None:
+    run(BUILD / "environment/bin/python", "-P", "-c", LAZY_IMPORTS, LAKE)
 
 
 def test_a_module_has_the_same_code_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
     """The images build modules with the newest Python, and users compare their hashes with a build of their own."""
-    build = ("module", "build", "examples/modules/lake/lake.py", "--into")
+    build = ("module", "build", LAKE, "--into")
     agentworld(*build, tmp_path / "newest", XDG_CACHE_HOME=str(tmp_path / "cache"))
     run(sys.executable, "-m", "agentworld_node", *build, tmp_path / "ours")
     assert (tmp_path / "newest/lake.wasm").read_bytes() == (tmp_path / "ours/lake.wasm").read_bytes()

@@ -10,6 +10,8 @@ Token and CA files are read again while the client runs, because Kubernetes upda
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp"]
+
 import base64
 import functools
 import ipaddress

@@ -14,6 +14,8 @@ too, the socket's backoff is reset.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp"]
+
 import asyncio
 import copy
 from collections.abc import Sequence
@@ -64,7 +66,6 @@ _MAX_GATEWAYS = 64
 _MAX_SHARED_REQUEST_BYTES = 60_000  # passengers must not make a request cost more credits, or too large for a proxy
 _MAX_SHARED_REQUEST_ACTIONS = 256
 _MAX_RESTARTS = 8  # an attempt that has waited for this many connections, or has lost them, continues over HTTP
-_CANNOT_CONNECT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ServerFingerprintMismatch)
 
 _Target = tuple[str, Credentials, int]
 """The address, the credentials and ``HttpTransport.revocations``. A connection is replaced when one of them changes.
@@ -300,7 +301,12 @@ class ActionSender:
         url = handshake.url
         try:
             socket = await self._connect(url, target, wait=wait)
-        except _CANNOT_CONNECT as error:  # a request would fail in the same way
+        except (
+            aiohttp.ClientConnectorError,
+            aiohttp.ConnectionTimeoutError,
+            aiohttp.ServerFingerprintMismatch,
+        ) as error:
+            # A request would fail in the same way.
             handshake.error = unreachable(url, error)
             handshake.error.__cause__ = error
             return

@@ -10,6 +10,8 @@ up to its action, and ``progress`` explains how the bytes after that position ar
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp"]
+
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -35,13 +37,6 @@ _MIN_TIMER_SECONDS = 0.05  # limits how often the timer scans all unanswered act
 _FRAME_HEADER_BYTES = 8  # for the usual size of an action
 _MAX_WRITE_BUFFER_BYTES = 2**30
 _MIN_MOVED_BYTES = 1024  # the kernel of a suspended gateway still acknowledges pings and a few actions
-_NORMAL_CLOSURE = aiohttp.WSCloseCode.OK.to_bytes(2)
-_REFUSED_MESSAGE_CODES = (
-    aiohttp.WSCloseCode.PROTOCOL_ERROR,
-    aiohttp.WSCloseCode.UNSUPPORTED_DATA,
-    aiohttp.WSCloseCode.INVALID_TEXT,
-    aiohttp.WSCloseCode.MESSAGE_TOO_BIG,
-)
 
 Result = dict[str, Any]
 Lane = tuple[str, bytes]
@@ -143,7 +138,12 @@ class ActionSocket:
                 elif message.type is aiohttp.WSMsgType.PING:
                     await self._write(aiohttp.WSMsgType.PONG, message.data)
                 elif message.type is not aiohttp.WSMsgType.PONG:
-                    self.has_refused_message = message.data in _REFUSED_MESSAGE_CODES
+                    self.has_refused_message = message.data in (
+                        aiohttp.WSCloseCode.PROTOCOL_ERROR,
+                        aiohttp.WSCloseCode.UNSUPPORTED_DATA,
+                        aiohttp.WSCloseCode.INVALID_TEXT,
+                        aiohttp.WSCloseCode.MESSAGE_TOO_BIG,
+                    )
                     self._lose(f"{message.type.name} {message.data}")
         except AgentWorldError as error:
             self._report_failure()
@@ -291,7 +291,7 @@ class ActionSocket:
     async def _disconnect(self) -> None:
         """Close the connection. aiohttp's own ``close`` would wait for the gateway."""
         self.close()
-        await self._write(aiohttp.WSMsgType.CLOSE, _NORMAL_CLOSURE)
+        await self._write(aiohttp.WSMsgType.CLOSE, aiohttp.WSCloseCode.OK.to_bytes(2))
         if not self._transport.is_closing():
             self._transport.abort()
         self._response.close()

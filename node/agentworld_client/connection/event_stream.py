@@ -6,6 +6,8 @@ checks that the gateway has the same genesis and the same last block, so that it
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp"]
+
 import asyncio
 import json
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping

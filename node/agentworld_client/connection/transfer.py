@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["agentworld_client.connection.watched_body"]
+
 import asyncio
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from aiohttp.abc import AbstractStreamWriter
-from aiohttp.payload import Payload
-
 from agentworld_client.connection.progress import PROXY_BYTES_PER_SECOND, LinkMeter, extend_deadline
+from agentworld_client.connection.watched_body import WatchedBody
 
 _MAX_UNWATCHED_BODY_BYTES = 16 * 1024
-_WRITE_BYTES = 256 * 1024  # a larger write would block the event loop
 _SAMPLES_PER_TIMEOUT = 16
 
 
@@ -45,9 +44,9 @@ class Transfer:
                 self._timer.cancel()
             self._upload = None
 
-    def wrap_body(self, data: bytes | None) -> Payload | bytes | None:
+    def wrap_body(self, data: bytes | None) -> WatchedBody | bytes | None:
         """Return the ``data`` argument for aiohttp. The upload of a large body counts as progress."""
-        return data if data is None or len(data) <= _MAX_UNWATCHED_BODY_BYTES else _WatchedBody(data, self)
+        return data if data is None or len(data) <= _MAX_UNWATCHED_BODY_BYTES else WatchedBody(data, self.watch_upload)
 
     def watch_upload(self, transport: asyncio.WriteTransport) -> LinkMeter:
         """Start to measure the connection that carries the body, and return its meter."""
@@ -89,26 +88,3 @@ class Transfer:
         if self._upload is not None and not self._upload[0].is_closing():
             # An orderly close would send the rest of the body, beside the copy of the next attempt.
             self._loop.call_soon(self._upload[0].abort)
-
-
-class _WatchedBody(Payload):
-    """A request body that tells its ``Transfer`` which connection carries it."""
-
-    _autoclose = True  # it holds no file
-
-    def __init__(self, data: bytes, transfer: Transfer):
-        super().__init__(data)
-        self._size, self._transfer = len(data), transfer
-
-    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        return bytes(self._value).decode(encoding, errors)
-
-    async def write(self, writer: AbstractStreamWriter) -> None:
-        transport = writer.transport
-        if transport is None:
-            raise ConnectionResetError("the connection was closed")
-        meter, data = self._transfer.watch_upload(transport), memoryview(self._value)
-        for start in range(0, len(data), _WRITE_BYTES):
-            piece = data[start : start + _WRITE_BYTES]
-            meter.written_bytes += len(piece)
-            await writer.write(piece)

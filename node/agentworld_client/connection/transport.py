@@ -13,6 +13,8 @@ read at a healthy one. If there is none, it keeps the old data, because the whol
 
 from __future__ import annotations
 
+__lazy_modules__ = ["aiohttp", "agentworld_client.access.certificate_checks", "agentworld_util.connector"]
+
 import asyncio
 import base64
 import functools
@@ -29,13 +31,14 @@ from typing import Any
 
 import aiohttp
 
+from agentworld_client.access.certificate_checks import PinnedCertificate
 from agentworld_client.access.credential_lookup import (
     CredentialLookup,
     has_password,
     has_token_variable,
     token_of_links,
 )
-from agentworld_client.access.credentials import Credentials, PinnedCertificate
+from agentworld_client.access.credentials import Credentials
 from agentworld_client.connection.transfer import Transfer
 from agentworld_client.errors import (
     NO_ROUTE,
@@ -80,8 +83,7 @@ _PROBE_PATH = "/v1/player/world"  # every role may read it
 _PROBE_INTERVAL_SECONDS = 2.0
 # Old data on these routes is worth a warning. The others return history, or serve to diagnose the stall.
 _LIVE_DATA_PATHS = ("/v1/head", "/v1/state", "/v1/player/", "/v1/events")
-_CONNECT_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
-_STREAM_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS, sock_read=60)
+_STREAM_SILENCE_SECONDS = 60
 _JITTER = random.SystemRandom()  # unlike a seeded generator, it differs between forked processes
 
 
@@ -144,7 +146,7 @@ class HttpTransport:
         """Create the connection pool, unless the caller has provided a session."""
         if self._owns_session:
             connector = AbortingConnector(limit=self._connections)
-            self._session = aiohttp.ClientSession(connector=connector, timeout=_CONNECT_TIMEOUT)
+            self._session = aiohttp.ClientSession(connector=connector, timeout=_build_timeout())
 
     async def close(self) -> None:
         """Close the connection pool, unless the caller has provided the session. This is idempotent."""
@@ -299,7 +301,7 @@ class HttpTransport:
         try:
             async with (
                 transfer.enforce(),
-                await self._send(url, method, path, transfer.wrap_body(data), headers, _CONNECT_TIMEOUT) as response,
+                await self._send(url, method, path, transfer.wrap_body(data), headers, _build_timeout()) as response,
             ):
                 if path == _FIXED_DEADLINE_PATH:
                     body = await read_body(response, self.max_answer_bytes)
@@ -321,7 +323,9 @@ class HttpTransport:
         Raises GatewayError for an error response.
         """
         headers = {"Accept-Encoding": "identity"}  # agents are many and nearby: not worth compressing
-        async with await self._send(url, "GET", path, None, headers, _STREAM_TIMEOUT) as response:
+        async with await self._send(
+            url, "GET", path, None, headers, _build_timeout(_STREAM_SILENCE_SECONDS)
+        ) as response:
             if response.status != 200:
                 body = await read_body(response, self.max_answer_bytes)
                 raise self._note_refusal(_refusal_of(url, response, body, self._credentials))
@@ -558,6 +562,11 @@ def _refusal_of(
 
 def _with_token(headers: Mapping[str, str], credentials: Credentials) -> Mapping[str, str]:
     return {**headers, "Authorization": f"Bearer {credentials.token}"} if credentials.token else headers
+
+
+@functools.cache
+def _build_timeout(read_seconds: float | None = None) -> aiohttp.ClientTimeout:
+    return aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS, sock_read=read_seconds)
 
 
 @functools.lru_cache(maxsize=64)  # aiohttp reuses a connection only for the same Fingerprint object
