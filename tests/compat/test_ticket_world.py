@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from agentworld_cli.run_description import read_parameters
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.audit.verifier import Verifier
@@ -66,7 +67,8 @@ async def test_data_directory_is_intact_and_replays_with_the_same_report(
 ) -> None:
     source = DataDirSource(unpacked / "world")
     genesis = await source.genesis()
-    report = await Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache()).verify(source)
+    verifier = Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache(), read_parameters=read_parameters)
+    report = await verifier.verify(source)
     source.close()
     assert genesis.parameters.rules == PROTOCOL_VERSIONS[recording]
     expected = {key: value for key, value in recorded.items() if key not in ADDED_BY_THE_COMMAND}

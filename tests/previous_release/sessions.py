@@ -197,7 +197,7 @@ SESSIONS = {
         tutorial.shell(16, {"taxes.py": "taxes.py 10 4"}, varies=r"(?<=: )\d+"),
         forks.script(7, replace={"60_000": "2_000"}, shows="0 …\n50 …"),
         forks.script(8, "{}\nprint(len(rows), 'rows')", replace={"iterations=10": "iterations=1"}, shows="4 rows"),
-        tutorial.start(3, until="people live in the town"),  # last, because these agents keep the world busy
+        tutorial.start(3, until="40 people live in the town"),  # last, because these agents keep the world busy
     ], files="town/folk.py town/town.py town/looks.py town/people.py town/taxes.py town/policies.py"),
     "writing-rules": Session([
         writing.rules(3, "town.py", 'ada.act("town.join"); bob.act("town.join"); ada.act("town.look")\n'
