@@ -5,30 +5,35 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import ssl
-from collections.abc import AsyncIterator
 
 import pytest
 
 from agentworld_core.access import AccessPolicy
 from agentworld_core.peer_admission import PeerAdmission
-from agentworld_node.network import dialer, handshake, stream, tls, tls_stream
+from agentworld_node.network import dialer, handshake, tls, tls_stream
 from agentworld_node.network.frames import FrameWriter, Kind, Message, encode_request
 from agentworld_node.network.gate import MAX_PROOFS_BYTES
 from agentworld_node.network.interface import Peer, PeerUnavailable
 from agentworld_node.network.libp2p import swarm
 from agentworld_node.network.tls import TlsNetwork
-from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group, publish_until
+from tests.integration.network.support import (
+    ECHO,
+    PATIENCE,
+    TOPIC,
+    Group,
+    ask_until,
+    eventually,
+    listen_to_payloads,
+    publish_until,
+)
 
 KEY, OTHER_KEY = "a" * 64, "b" * 64
 
 
-@pytest.fixture
-async def nets(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialer, "_HEAD_START_SECONDS", 0.0)
     monkeypatch.setattr(swarm, "_PROOF_WAIT_SECONDS", 0.0)
-    async with group("tls") as networks:
-        yield networks
 
 
 def closed(*admitted: TlsNetwork, key: str = KEY) -> PeerAdmission:
@@ -48,12 +53,6 @@ async def start(nets: Group, admission: PeerAdmission | None = None, *, kind: st
     return network
 
 
-def listen(network: TlsNetwork) -> list[bytes]:
-    received: list[bytes] = []
-    network.subscribe(TOPIC, lambda _author, payload: received.append(payload))
-    return received
-
-
 async def refused(network: TlsNetwork) -> None:
     await eventually(lambda: network.counters()["connections_refused"] > 0)
 
@@ -63,7 +62,7 @@ async def test_a_peer_exchanges_data_only_while_it_is_listed(nets: Group, kind: 
     node = await start(nets, closed(), kind="both")
     await node.discovery.provide("blocks")
     peer = await start(nets, kind=kind, dials=[node])
-    at_node, at_peer = listen(node), listen(peer)
+    at_node, at_peer = listen_to_payloads(node), listen_to_payloads(peer)
     await refused(node)
     await node.publish(TOPIC, b"secret")
     await peer.publish(TOPIC, b"action")
@@ -166,7 +165,7 @@ async def test_nothing_is_served_before_admission(
 
     monkeypatch.setattr(tls_stream.TlsStream, "_request_setup", send_messages)
     node = await start(nets, closed())
-    received = listen(node)
+    received = listen_to_payloads(node)
     await start(nets, dials=[node])
     await eventually(lambda: node.counters()["malformed"] > 0)
     assert (received, node.counters()["requests_served"], node.connected()) == ([], 0, ())
@@ -216,8 +215,8 @@ async def test_a_gateway_exchanges_gossip_with_a_party_that_refuses_it(nets: Gro
         network.admit([own.peer_id, other.peer_id], banned=())
         await network.start()
         network.set_peers([nets.peer(own), nets.peer(other)])
-    listen(own)
-    at_other, at_gateway = listen(other), listen(gateway)
+    listen_to_payloads(own)
+    at_other, at_gateway = listen_to_payloads(other), listen_to_payloads(gateway)
     await eventually(lambda: bool(gateway.refusals()) and len(own.connected()) == 2)
     await publish_until(gateway, b"action", lambda: b"action" in at_other)
     await publish_until(other, b"vote", lambda: b"vote" in at_gateway)

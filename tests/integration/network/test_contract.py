@@ -1,14 +1,15 @@
-"""The contract of the network interface, run in memory and on loopback with TLS streams, libp2p, and both."""
+"""The contract of the network interface, run in memory and on loopback with TLS streams, libp2p, and both.
+
+With both, a request takes the TLS stream, so the tests of requests leave that kind out.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
 
 from agentworld_core.errors import Busy, InvalidField, NotFound, TimedOut, TooLarge
-from agentworld_node.network import stream
 from agentworld_node.network.handlers import COUNTERS
 from agentworld_node.network.interface import Limits, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from tests.integration.network.support import (
@@ -19,7 +20,8 @@ from tests.integration.network.support import (
     Group,
     ask_until,
     eventually,
-    group,
+    listen,
+    on,
     publish_until,
 )
 
@@ -27,29 +29,43 @@ SLOW = "/aw/rr/1.0.0/slow"
 FAIL = "/aw/rr/1.0.0/fail"
 
 
-@pytest.fixture(params=["memory", "tls", "libp2p", "both"])
-async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    # A slow peer on a busy machine must not be considered dead.
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
-    async with group(request.param) as networks:
-        yield networks
+on_each_transport = on("memory", "tls", "libp2p")
+on_every_kind = on("memory", "tls", "libp2p", "both")
 
 
-def listen(network: AnyNetwork, topic: str = TOPIC) -> list[tuple[str, bytes]]:
-    got: list[tuple[str, bytes]] = []
-    network.subscribe(topic, lambda author, payload: got.append((author, payload)))
-    return got
+async def send_slow_request(client: AnyNetwork, server: AnyNetwork) -> asyncio.Task[bytes]:
+    """Send a request that is never answered, and wait until its handler runs."""
+    started = asyncio.Event()
+
+    async def slow(_peer_id: str, _payload: bytes) -> bytes:
+        started.set()
+        await asyncio.Event().wait()
+        return b""
+
+    server.serve(SLOW, slow)
+    waiting = asyncio.create_task(client.request(server.peer_id, SLOW, b"", timeout=PATIENCE))
+    await started.wait()
+    return waiting
 
 
-async def test_message_reaches_all_subscribers_but_not_its_author(nets: Group) -> None:
+@on_every_kind
+async def test_message_reaches_each_subscriber_of_its_topic_once_but_not_its_author(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
-    own, second, third = listen(one), listen(two), listen(three)
+    own, second, third, other_topic = listen(one), listen(two), listen(three), listen(two, "aw.w.head")
     await publish_until(one, b"hello", lambda: bool(second) and bool(third))
     assert set(second) == set(third) == {(one.peer_id, b"hello")}
+    for number in range(50):
+        await one.publish(TOPIC, b"m%d" % number)
+    await eventually(lambda: all((one.peer_id, b"m49") in messages for messages in (second, third)))
     await publish_until(two, b"back", lambda: (two.peer_id, b"back") in own)
+    for messages in (second, third):
+        wanted = [payload for _, payload in messages if payload.startswith(b"m")]
+        assert len(wanted) == len(set(wanted))
     assert one.peer_id not in {author for author, _ in own}
+    assert other_topic == []
 
 
+@on_every_kind
 async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: Group) -> None:
     one, two = await nets.mesh(2)
     await one.request(two.peer_id, ECHO, bytes(100_000), timeout=PATIENCE)
@@ -62,18 +78,7 @@ async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: G
     assert one.link(two.peer_id) is None
 
 
-async def test_message_is_delivered_once(nets: Group) -> None:
-    networks = await nets.mesh(4)
-    got = [listen(network) for network in networks]
-    await publish_until(networks[0], b"warm", lambda: all(got[1:]))
-    for number in range(50):
-        await networks[0].publish(TOPIC, b"m%d" % number)
-    await eventually(lambda: all((networks[0].peer_id, b"m49") in messages for messages in got[1:]))
-    for messages in got[1:]:
-        wanted = [payload for _, payload in messages if payload.startswith(b"m")]
-        assert len(wanted) == len(set(wanted))
-
-
+@on_every_kind
 async def test_message_for_one_peer_reaches_no_other_and_keeps_its_order(nets: Group) -> None:
     author, chosen, other = await nets.mesh(3)
     author.admit([chosen.peer_id, other.peer_id], banned=())
@@ -88,6 +93,7 @@ async def test_message_for_one_peer_reaches_no_other_and_keeps_its_order(nets: G
     assert is_sent or len(author.streams) < 2  # libp2p cannot address a single peer
 
 
+@on_every_kind
 async def test_message_that_a_subscriber_refuses_is_not_relayed(nets: Group) -> None:
     author, relay, far = (nets.make() for _ in range(3))
     heard: list[bytes] = []
@@ -108,33 +114,39 @@ async def test_message_that_a_subscriber_refuses_is_not_relayed(nets: Group) -> 
     assert (author.peer_id, b"bad") not in got
 
 
-async def test_publishing_alone_or_before_the_start_is_not_an_error(nets: Group) -> None:
-    alone = nets.make()
+@on_every_kind
+async def test_network_without_peers_publishes_and_finds_nothing_and_its_requests_fail(nets: Group) -> None:
+    alone, stranger = nets.make(), nets.make()
+    assert tuple(alone.counters()) == COUNTERS
     await alone.publish(TOPIC, b"nobody runs")
+    await alone.discovery.provide("/aw/world/w/blocks/0")
+    assert list(await alone.discovery.providers("/aw/world/w/blocks/0")) == []
+    assert list(await alone.discovery.get("/aw/world/w/head")) == []
     await alone.start()
     await alone.publish(TOPIC, b"nobody listens")
-    assert alone.counters()["dropped_outbound"] == 1
-    assert alone.counters()["published"] == 1
+    assert (alone.counters()["dropped_outbound"], alone.counters()["published"]) == (1, 1)
+    with pytest.raises(PeerUnavailable):
+        await alone.request(stranger.peer_id, ECHO, b"", timeout=PATIENCE)
 
 
-async def test_subscriptions_are_per_topic(nets: Group) -> None:
-    one, two = await nets.mesh(2)
-    wanted, others = listen(two), listen(two, "aw.w.head")
-    await publish_until(one, b"first", lambda: bool(wanted))
-    assert others == []
-
-
-async def test_largest_message_arrives_and_a_larger_one_is_refused(nets: Group) -> None:
+@on_each_transport
+async def test_largest_message_and_request_arrive_and_larger_ones_are_refused(nets: Group) -> None:
     one, two = await nets.mesh(2)
     got = listen(two)
     largest = b"x" * Limits().publish_bytes
-    await publish_until(one, largest, lambda: bool(got))
-    assert got[0][1] == largest
+    await publish_until(one, b"warm", lambda: bool(got))
+    await one.publish(TOPIC, largest)
+    await eventually(lambda: (one.peer_id, largest) in got)
     with pytest.raises(TooLarge):
         await one.publish(TOPIC, largest + b"x")
+    largest = bytes(range(256)) * (Limits().request_bytes // 256)
+    assert await one.request(two.peer_id, ECHO, largest, timeout=PATIENCE) == largest
+    with pytest.raises(TooLarge):
+        await one.request(two.peer_id, ECHO, largest + b"x", timeout=PATIENCE)
 
 
-async def test_request_is_answered_and_the_handler_gets_the_senders_id(nets: Group) -> None:
+@on_each_transport
+async def test_handler_gets_the_senders_id_and_each_concurrent_request_gets_its_own_response(nets: Group) -> None:
     one, two = await nets.mesh(2)
 
     async def who(peer_id: str, payload: bytes) -> bytes:
@@ -146,9 +158,6 @@ async def test_request_is_answered_and_the_handler_gets_the_senders_id(nets: Gro
     assert one.counters()["requests_sent"] == 1
     assert two.counters()["requests_served"] == 1
 
-
-async def test_concurrent_requests_each_get_their_own_response(nets: Group) -> None:
-    one, two = await nets.mesh(2)
     payloads = [b"%d" % number * (number * 37 % 5000) for number in range(200)]
     limits = Limits().serve_per_peer
     for start in range(0, len(payloads), limits):
@@ -156,33 +165,15 @@ async def test_concurrent_requests_each_get_their_own_response(nets: Group) -> N
         assert await asyncio.gather(*(one.request(two.peer_id, ECHO, p, timeout=PATIENCE) for p in batch)) == batch
 
 
-async def test_largest_request_is_echoed_and_a_larger_one_is_refused(nets: Group) -> None:
-    one, two = await nets.mesh(2)
-    largest = bytes(range(256)) * (Limits().request_bytes // 256)
-    assert await one.request(two.peer_id, ECHO, largest, timeout=PATIENCE) == largest
-    with pytest.raises(TooLarge):
-        await one.request(two.peer_id, ECHO, largest + b"x", timeout=PATIENCE)
-
-
-async def test_oversized_response_fails_at_the_server(nets: Group) -> None:
+@on_each_transport
+async def test_errors_of_the_handler_and_its_oversized_response_fail_the_request(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(request_bytes=1000))
-
-    async def grow(_peer_id: str, payload: bytes) -> bytes:
-        return payload * 3
-
-    two.serve("/aw/rr/1.0.0/grow", grow)
-    with pytest.raises(RequestFailed) as caught:
-        await one.request(two.peer_id, "/aw/rr/1.0.0/grow", bytes(500), timeout=PATIENCE)
-    assert caught.value.remote_code == "too_large"
-    assert await one.request(two.peer_id, ECHO, b"still here", timeout=PATIENCE) == b"still here"
-
-
-async def test_errors_of_the_handler_reach_the_requester(nets: Group) -> None:
-    one, two = await nets.mesh(2)
 
     async def fail(_peer_id: str, payload: bytes) -> bytes:
         if payload == b"known":
             raise NotFound("no block 7 here")
+        if payload == b"large":
+            return bytes(1001)
         raise ZeroDivisionError("private")
 
     two.serve(FAIL, fail)
@@ -195,17 +186,14 @@ async def test_errors_of_the_handler_reach_the_requester(nets: Group) -> None:
     assert "private" not in str(unknown.value)
     with pytest.raises(ProtocolUnavailable):
         await one.request(two.peer_id, "/aw/rr/1.0.0/unknown", b"", timeout=PATIENCE)
-    assert one.counters()["requests_failed"] == 3
+    with pytest.raises(RequestFailed) as large:
+        await one.request(two.peer_id, FAIL, b"large", timeout=PATIENCE)
+    assert large.value.remote_code == "too_large"
+    assert one.counters()["requests_failed"] == 4
+    assert await one.request(two.peer_id, ECHO, b"still here", timeout=PATIENCE) == b"still here"
 
 
-async def test_request_to_an_unknown_peer_raises_peer_unavailable(nets: Group) -> None:
-    one = nets.make()
-    stranger = nets.make()
-    await one.start()
-    with pytest.raises(PeerUnavailable):
-        await one.request(stranger.peer_id, ECHO, b"", timeout=PATIENCE)
-
-
+@on_each_transport
 async def test_slow_request_times_out_without_blocking_others(nets: Group) -> None:
     one, two = await nets.mesh(2)
     gate = asyncio.Event()
@@ -225,6 +213,7 @@ async def test_slow_request_times_out_without_blocking_others(nets: Group) -> No
     assert await waiting == b"at last"
 
 
+@on_each_transport
 async def test_concurrent_request_limits_apply_at_both_client_and_server(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=3, serve_per_peer=2))
     gate = asyncio.Event()
@@ -256,33 +245,17 @@ async def test_concurrent_request_limits_apply_at_both_client_and_server(nets: G
     await asyncio.gather(*first, third, return_exceptions=True)
 
 
+@on_each_transport
 async def test_canceled_request_frees_its_slot(nets: Group) -> None:
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=1))
-    started = asyncio.Event()
-
-    async def slow(_peer_id: str, _payload: bytes) -> bytes:
-        started.set()
-        await asyncio.Event().wait()
-        return b""
-
-    two.serve(SLOW, slow)
-    waiting = asyncio.create_task(one.request(two.peer_id, SLOW, b"", timeout=PATIENCE))
-    await started.wait()
+    waiting = await send_slow_request(one, two)
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
     assert await one.request(two.peer_id, ECHO, b"next", timeout=PATIENCE) == b"next"
 
 
-async def test_unlisted_peer_may_connect(nets: Group) -> None:
-    one, guest = nets.make(), nets.make()
-    await one.start()
-    await guest.start()
-    guest.set_peers([nets.peer(one)])
-    await eventually(lambda: guest.connected() == (one.peer_id,))
-    assert await ask_until(guest, one.peer_id, b"in") == b"in"
-
-
+@on_every_kind
 async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_identity(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
     got = listen(one)
@@ -299,6 +272,7 @@ async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_id
     assert await ask_until(one, two.peer_id, b"again") == b"again"
 
 
+@on_every_kind
 async def test_offline_peer_is_redialed_until_it_starts(nets: Group) -> None:
     one, late = nets.make(), nets.make()
     await late.start()  # to learn its port
@@ -313,21 +287,17 @@ async def test_offline_peer_is_redialed_until_it_starts(nets: Group) -> None:
     await eventually(lambda: one.connected() == (late.peer_id,))
 
 
-async def test_stop_fails_pending_requests_and_is_idempotent(nets: Group) -> None:
+@on_every_kind
+async def test_stop_fails_the_requests_of_both_ends_is_idempotent_and_allows_a_new_start(nets: Group) -> None:
     one, two = await nets.mesh(2)
-    started = asyncio.Event()
-
-    async def slow(_peer_id: str, _payload: bytes) -> bytes:
-        started.set()
-        await asyncio.Event().wait()
-        return b""
-
-    two.serve(SLOW, slow)
-    waiting = asyncio.create_task(one.request(two.peer_id, SLOW, b"", timeout=PATIENCE))
-    await started.wait()
+    got = listen(one)
+    outbound, inbound = await send_slow_request(one, two), await send_slow_request(two, one)
     await one.stop()
     with pytest.raises(PeerUnavailable):
-        await waiting
+        await outbound
+    with pytest.raises((PeerUnavailable, RequestFailed)) as caught:
+        await inbound
+    assert caught.value.retryable
     await one.stop()
     assert one.connected() == ()
     with pytest.raises(PeerUnavailable):
@@ -335,35 +305,13 @@ async def test_stop_fails_pending_requests_and_is_idempotent(nets: Group) -> Non
     await one.publish(TOPIC, b"into the void")
     await eventually(lambda: two.connected() == ())
 
-
-async def test_pending_requests_fail_as_retryable_when_the_server_stops(nets: Group) -> None:
-    one, two = await nets.mesh(2)
-    started = asyncio.Event()
-
-    async def slow(_peer_id: str, _payload: bytes) -> bytes:
-        started.set()
-        await asyncio.Event().wait()
-        return b""
-
-    two.serve(SLOW, slow)
-    waiting = asyncio.create_task(one.request(two.peer_id, SLOW, b"", timeout=PATIENCE))
-    await started.wait()
-    await two.stop()
-    with pytest.raises((PeerUnavailable, RequestFailed)) as caught:
-        await waiting
-    assert caught.value.retryable
-
-
-async def test_stopped_network_can_be_started_again(nets: Group) -> None:
-    one, two = await nets.mesh(2)
-    got = listen(one)
-    await one.stop()
     await one.start()
     nets.introduce(one, two)
     await eventually(lambda: one.connected() == (two.peer_id,))
     await publish_until(two, b"again", lambda: (two.peer_id, b"again") in got)
 
 
+@on_every_kind
 async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
     assert one.discovery.heard_by is None
@@ -375,6 +323,7 @@ async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets: Grou
     assert list(await three.discovery.providers("/aw/world/w/blocks/256")) == []
 
 
+@on_every_kind
 async def test_banned_peer_is_disconnected_until_the_ban_ends(nets: Group) -> None:
     one, two, three = await nets.mesh(3)
     one.admit((), banned=(two.peer_id,))
@@ -386,10 +335,9 @@ async def test_banned_peer_is_disconnected_until_the_ban_ends(nets: Group) -> No
     assert await ask_until(one, two.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_unlisted_provider_is_found_through_a_common_peer(nets: Group) -> None:
-    provider, common, seeker = (nets.make() for _ in range(3))
-    for network in (provider, common, seeker):
-        await network.start()
+@on_every_kind
+async def test_unlisted_provider_is_found_through_a_common_peer_and_accepts_an_unlisted_seeker(nets: Group) -> None:
+    provider, common, seeker = await nets.start(3)
     for network in (provider, seeker):
         network.set_peers([nets.peer(common)])
     # Lookups use the connections that each node knows, and the two ends register a connection at different times.
@@ -401,6 +349,7 @@ async def test_unlisted_provider_is_found_through_a_common_peer(nets: Group) -> 
     assert await ask_until(seeker, provider.peer_id, b"found") == b"found"
 
 
+@on_every_kind
 async def test_discovery_validates_values_and_keeps_the_highest_version(nets: Group) -> None:
     def number_of(value: bytes) -> int:
         if not value.isdigit():
@@ -419,15 +368,3 @@ async def test_discovery_validates_values_and_keeps_the_highest_version(nets: Gr
     assert {*await two.discovery.get(key)} == {b"7"}
     await one.discovery.put(key, b"8")
     assert {*await two.discovery.get(key)} == {b"8"}
-
-
-async def test_discovery_before_the_start_finds_nothing(nets: Group) -> None:
-    alone = nets.make()
-    await alone.discovery.provide("/aw/world/w/blocks/0")
-    assert list(await alone.discovery.providers("/aw/world/w/blocks/0")) == []
-    assert list(await alone.discovery.get("/aw/world/w/head")) == []
-
-
-async def test_counters_have_stable_names(nets: Group) -> None:
-    network = nets.make()
-    assert tuple(network.counters()) == COUNTERS

@@ -12,17 +12,15 @@ from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed,
 
 
 @pytest.mark.parametrize("kind", ["tls", "libp2p"])
-@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
 @pytest.mark.parametrize("listens_on", ["0.0.0.0", "::"])
-async def test_wildcard_address_accepts_ipv4_and_ipv6(kind: str, listens_on: str, host: str) -> None:
-    if ":" in host and not socket.has_dualstack_ipv6():
+async def test_wildcard_address_accepts_ipv4_and_ipv6(kind: str, listens_on: str) -> None:
+    if not socket.has_dualstack_ipv6():
         pytest.skip("this kernel has no IPv6")
     async with group(kind) as networks:
         open_to_all = network_of(kind, NetworkConfig(seed=fresh_seed(), listen_host=listens_on))
         networks.networks.append(open_to_all)
         open_to_all.serve(ECHO, echo)
-        other = networks.make()
         await open_to_all.start()
-        await other.start()
-        other.set_peers([Peer(open_to_all.peer_id, (f"{host}:{open_to_all.port}",))])
-        assert await ask_until(other, open_to_all.peer_id, b"hello") == b"hello"
+        for host, other in zip(("127.0.0.1", "[::1]"), await networks.start(2), strict=True):
+            other.set_peers([Peer(open_to_all.peer_id, (f"{host}:{open_to_all.port}",))])
+            assert await ask_until(other, open_to_all.peer_id, b"hello") == b"hello"

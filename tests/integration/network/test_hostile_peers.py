@@ -8,7 +8,6 @@ import itertools
 import os
 import random
 import socket
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
@@ -31,9 +30,7 @@ from agentworld_node.network.libp2p import channels, gossip, kademlia
 from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.libp2p.swarm import tcp_multiaddr
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_supervisor.ports import free_port
 from tests.integration.network.support import (
-    PATIENCE,
     TOPIC,
     Group,
     ask_until,
@@ -41,18 +38,19 @@ from tests.integration.network.support import (
     fresh_seed,
     group,
     in_network,
+    listen_to_payloads,
+    on,
     publish_until,
     running_threads,
 )
 
 Write = Callable[[INetStream], Awaitable[None]]
-
-
-on_both = pytest.mark.parametrize("nets", ["tls", "libp2p"], indirect=True)
+on_both = on("tls", "libp2p")
 
 
 @pytest.fixture
 async def nets(request: pytest.FixtureRequest) -> AsyncIterator[Group]:
+    """Networks that speak libp2p by default, and that close a connection after the usual ping timeout."""
     async with group(getattr(request, "param", "libp2p")) as networks:
         yield networks
 
@@ -62,9 +60,7 @@ async def mesh(nets: Group, count: int) -> list[TlsNetwork]:
 
     A replacement would discard the data with which a test misbehaves, before the victim has read it.
     """
-    networks = [nets.make() for _ in range(count)]
-    for network in networks:
-        await network.start()
+    networks = await nets.start(count)
     for network in networks:  # only one side dials, because the second of two connections can replace the first
         network.set_peers([nets.peer(other) for other in networks if other.peer_id > network.peer_id])
     for one, other in itertools.permutations(networks, 2):  # a peer counts as connected before its stream is open
@@ -72,7 +68,7 @@ async def mesh(nets: Group, count: int) -> list[TlsNetwork]:
     nets.introduce(*networks)
     for network in networks:
         network.subscribe(TOPIC, lambda _author, _payload: None)
-    return [network for network in networks if isinstance(network, TlsNetwork)]
+    return networks
 
 
 async def misbehave(evil: TlsNetwork, victim: TlsNetwork, protocol: TProtocol | None, write: Write) -> None:
@@ -91,10 +87,7 @@ async def misbehave(evil: TlsNetwork, victim: TlsNetwork, protocol: TProtocol | 
             await write(stream)
         return True
 
-    deadline = time.monotonic() + PATIENCE
-    while not await in_network(evil, work):
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.05)
+    await eventually(lambda: in_network(evil, work), pause=0.05)
 
 
 def sender(data: bytes, *, close: bool = False) -> Write:
@@ -109,8 +102,7 @@ def sender(data: bytes, *, close: bool = False) -> Write:
 async def assert_healthy(victim: TlsNetwork, friend: TlsNetwork) -> None:
     """Assert that the victim still serves requests and receives gossip, and that its host was never restarted."""
     assert await ask_until(friend, victim.peer_id, b"still there?") == b"still there?"
-    got: list[bytes] = []
-    victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(victim)
     await publish_until(friend, b"still listening?", lambda: b"still listening?" in got)
     assert victim.counters()["host_failures"] == 0
 
@@ -124,60 +116,42 @@ def frame(kind: int, number: int, body: bytes, *, length: int | None = None) -> 
 RNG = random.Random(7)
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        RNG.randbytes(10_000),
-        frame(Kind.REQUEST, 1, b"", length=MAX_FRAGMENT_BYTES + 1),
-        frame(Kind.REQUEST, 1, b"\xff\xff"),
-        frame(Kind.REQUEST, 1, b"\0\2\xff\xff"),
-        frame(Kind.VALUE, 1, b"an answer to nothing"),
-        frame(Kind.REQUEST | 0x80, 1, b"x" * MAX_FRAGMENT_BYTES) * 200,
-    ],
-    ids=["noise", "oversized", "truncated-body", "not-text", "wrong-way", "endless-pieces"],
-)
-async def test_malformed_request_stream_closes_the_connection(nets: Group, data: bytes) -> None:
-    victim, friend, evil = await mesh(nets, 3)
-    await misbehave(evil, victim, channels.PROTOCOL, sender(data))
-    await eventually(lambda: victim.counters()["malformed"] > 0 and victim.counters()["connections_aborted"] > 0)
-    await assert_healthy(victim, friend)
-    assert await ask_until(evil, victim.peer_id, b"forgiven") == b"forgiven"
-
-
-async def test_request_stream_closed_in_mid_frame_is_not_counted_as_malformed(nets: Group) -> None:
-    victim, friend, evil = await mesh(nets, 3)
-    await misbehave(evil, victim, channels.PROTOCOL, sender(frame(Kind.REQUEST, 1, b"half", length=100), close=True))
-    await assert_healthy(victim, friend)
-    assert victim.counters()["malformed"] == 0
-
-
 def rpc(**fields: object) -> bytes:
     return gossip._frame_rpc(rpc_pb2.RPC(**fields))  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        b"\x7f" + RNG.randbytes(127),
-        b"\xff\xff\xff\xff\xff",
-        b"\xff\xff\x7f" + bytes(1000),
-        rpc(subscriptions=[rpc_pb2.RPC.SubOpts(subscribe=True, topicid=f"t{n}") for n in range(1000)]),
-        rpc(control=rpc_pb2.ControlMessage(prune=[rpc_pb2.ControlPrune(topicID=f"t{n}") for n in range(1000)])),
-    ],
-    ids=["noise", "endless-length", "oversized", "subscription-flood", "prune-flood"],
-)
-async def test_malformed_gossip_stream_closes_the_connection(nets: Group, data: bytes) -> None:
-    victim, friend, evil = await mesh(nets, 3)
-    await misbehave(evil, victim, gossip.PROTOCOL, sender(data))
+MALFORMED = {
+    channels.PROTOCOL: {
+        "noise": RNG.randbytes(10_000),
+        "oversized": frame(Kind.REQUEST, 1, b"", length=MAX_FRAGMENT_BYTES + 1),
+        "truncated body": frame(Kind.REQUEST, 1, b"\xff\xff"),
+        "not text": frame(Kind.REQUEST, 1, b"\0\2\xff\xff"),
+        "wrong way": frame(Kind.VALUE, 1, b"an answer to nothing"),
+        "endless pieces": frame(Kind.REQUEST | 0x80, 1, b"x" * MAX_FRAGMENT_BYTES) * 200,
+    },
+    gossip.PROTOCOL: {
+        "noise": b"\x7f" + RNG.randbytes(127),
+        "endless length": b"\xff\xff\xff\xff\xff",
+        "oversized": b"\xff\xff\x7f" + bytes(1000),
+        "topic flood": rpc(subscriptions=[rpc_pb2.RPC.SubOpts(subscribe=True, topicid=f"t{n}") for n in range(1000)]),
+        "prune flood": rpc(
+            control=rpc_pb2.ControlMessage(prune=[rpc_pb2.ControlPrune(topicID=f"t{n}") for n in range(1000)])
+        ),
+    },
+}
+
+
+@pytest.mark.parametrize(("protocol", "name"), [(key, name) for key, cases in MALFORMED.items() for name in cases])
+async def test_malformed_stream_closes_the_connection(nets: Group, protocol: TProtocol, name: str) -> None:
+    victim, evil = await mesh(nets, 2)
+    await misbehave(evil, victim, protocol, sender(MALFORMED[protocol][name]))
     await eventually(lambda: victim.counters()["malformed"] > 0 and victim.counters()["connections_aborted"] > 0)
-    await assert_healthy(victim, friend)
-    assert await ask_until(evil, victim.peer_id, b"forgiven") == b"forgiven"
+    await assert_healthy(victim, evil)  # it may connect again
 
 
 async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets: Group) -> None:
     victim, friend, evil = await mesh(nets, 3)
-    got: list[bytes] = []
-    victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(victim)
     author = ID.from_base58(friend.peer_id).to_bytes()
     forged = [
         rpc_pb2.Message(from_id=author, data=b"unsigned", seqno=b"1", topicIDs=[TOPIC]),
@@ -201,28 +175,23 @@ async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets:
     assert set(got) == {b"still listening?"}
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
+async def test_broken_negotiations_and_streams_do_not_affect_the_node(nets: Group) -> None:
+    victim, friend, evil = await mesh(nets, 3)
+    await misbehave(evil, victim, channels.PROTOCOL, sender(frame(Kind.REQUEST, 1, b"half", length=100), close=True))
+    await assert_healthy(victim, friend)
+    assert victim.counters()["malformed"] == 0, "a stream may end in the middle of a frame"
+    for data in (
         RNG.randbytes(300),
-        b"\xff" * 50,
-        b"\x13/multistream/1.0.0\n\x05\xff\xfe\xfd\xfc\n",
+        b"\xff" * 50,  # an endless length
+        b"\x13/multistream/1.0.0\n\x05\xff\xfe\xfd\xfc\n",  # not text
         b"\x13/multistream/1.0.0\n\x04/no\n" * 100,
-    ],
-    ids=["noise", "endless-length", "not-text", "unknown-protocols"],
-)
-async def test_malformed_protocol_negotiation_does_not_affect_the_node(nets: Group, data: bytes) -> None:
-    victim, friend, evil = await mesh(nets, 3)
-    await misbehave(evil, victim, None, sender(data, close=True))
-    await assert_healthy(victim, friend)
-
-
-@pytest.mark.parametrize("protocol", ["/ipfs/id/1.0.0", "/ipfs/id/push/1.0.0", "/ipfs/ping/1.0.0"])
-async def test_malformed_identify_and_ping_streams_do_not_affect_the_node(nets: Group, protocol: str) -> None:
-    victim, friend, evil = await mesh(nets, 3)
-    for size in (1, 31, 2000):
-        await misbehave(evil, victim, TProtocol(protocol), sender(RNG.randbytes(size), close=True))
-    await assert_healthy(victim, friend)
+    ):
+        await misbehave(evil, victim, None, sender(data, close=True))
+        await assert_healthy(victim, friend)
+    for protocol in ("/ipfs/id/1.0.0", "/ipfs/id/push/1.0.0", "/ipfs/ping/1.0.0"):
+        for size in (1, 31, 2000):
+            await misbehave(evil, victim, TProtocol(protocol), sender(RNG.randbytes(size), close=True))
+        await assert_healthy(victim, friend)
 
 
 async def test_opening_too_many_streams_closes_the_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -279,8 +248,7 @@ async def test_closed_connections_release_their_inbound_slots(nets: Group) -> No
 
     await in_network(victim, narrow)
     for _ in range(5):
-        guest = nets.make()
-        await guest.start()
+        (guest,) = await nets.start(1)
         nets.introduce(victim, friend, guest)
         await eventually(lambda guest=guest: len(guest.connected()) == 2)  # type: ignore[misc]
         await guest.stop()
@@ -290,11 +258,7 @@ async def test_closed_connections_release_their_inbound_slots(nets: Group) -> No
 
 @on_both
 async def test_dial_fails_if_the_peer_has_a_different_identity(nets: Group) -> None:
-    one, two = nets.make(), nets.make()
-    stranger = nets.make()
-    assert isinstance(two, TlsNetwork)
-    for network in (one, two):
-        await network.start()
+    (one, two), stranger = await nets.start(2), nets.make()
     one.set_peers([Peer(stranger.peer_id, (f"127.0.0.1:{two.port}",))])
     await eventually(lambda: one.counters()["dial_failures"] >= 2)
     assert one.connected() == ()
@@ -302,11 +266,7 @@ async def test_dial_fails_if_the_peer_has_a_different_identity(nets: Group) -> N
 
 @on_both
 async def test_address_without_a_peer_id_accepts_any_identity(nets: Group) -> None:
-    one, two, three = nets.make(), nets.make(), nets.make()
-    assert isinstance(two, TlsNetwork)
-    assert isinstance(three, TlsNetwork)
-    await one.start()
-    await two.start()
+    (one, two), three = await nets.start(2), nets.make()
     one.set_peers([Peer("", (f"127.0.0.1:{two.port}",))])
     await eventually(lambda: one.connected() == (two.peer_id,))
     assert await ask_until(one, two.peer_id, b"hello") == b"hello"
@@ -322,16 +282,13 @@ async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_n
     monkeypatch.setattr(kademlia, "_MAX_PROVIDER_KEYS", 4)
     quiet, busy = await mesh(nets, 2)
 
-    async def keys(session: Session) -> int:
-        return len(session.kademlia._dht.provider_store.providers)
+    async def is_bounded(session: Session) -> bool:
+        return len(session.kademlia._dht.provider_store.providers) <= 4
 
     for number in range(8):
         await busy.discovery.provide(f"/aw/world/w/blocks/{number}")
     assert busy.discovery.heard_by == 1
-    deadline = time.monotonic() + PATIENCE
-    while await in_network(quiet, keys) > 4:
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.1)
+    await eventually(lambda: in_network(quiet, is_bounded), pause=0.1)
 
 
 @on_both
@@ -369,9 +326,7 @@ async def test_peer_that_refuses_a_provider_record_is_not_counted_in_heard_by(ne
 
 @on_both
 async def test_value_with_a_long_key_is_found_through_a_common_peer(nets: Group) -> None:
-    keeper, common, seeker = nets.make(), nets.make(), nets.make()
-    for network in (keeper, common, seeker):
-        await network.start()
+    keeper, common, seeker = await nets.start(3)
     for network in (keeper, seeker):
         network.set_peers([nets.peer(common)])
     await eventually(lambda: len(common.connected()) == 2 and bool(keeper.connected() and seeker.connected()))
@@ -460,8 +415,7 @@ async def test_failed_libp2p_host_restarts_with_its_subscriptions_and_peers(nets
 
     await in_network(victim, break_down)
     await eventually(lambda: victim.counters()["host_failures"] == 1)
-    got: list[bytes] = []
-    victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(victim)
     await publish_until(friend, b"back", lambda: b"back" in got)
     assert await ask_until(victim, friend.peer_id, b"back") == b"back"
 
@@ -479,8 +433,7 @@ async def test_connection_lost_without_a_notification_is_detected_and_reopened(n
         session._swarm.notify_disconnected = notify  # type: ignore[method-assign]
 
     await in_network(victim, lose)
-    got: list[bytes] = []
-    friend.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(friend)
     await publish_until(victim, b"found again", lambda: b"found again" in got)
     await assert_healthy(victim, friend)
     assert victim.connected() == (friend.peer_id,)
@@ -496,18 +449,6 @@ async def test_start_reports_a_port_in_use(nets: Group) -> None:
     assert running_threads() <= threads
 
 
-async def test_host_names_are_resolved_when_dialing() -> None:
-    networks = [TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=free_port())) for _ in range(2)]
-    for network in networks:
-        await network.start()
-    for network in networks:
-        network.set_peers([Peer(other.peer_id, (f"localhost:{other.port}",)) for other in networks])
-    try:
-        await eventually(lambda: all(network.connected() for network in networks))
-    finally:
-        await asyncio.gather(*(network.stop() for network in networks))
-
-
 @on_both
 async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     outage = {"aurora-0.peers": socket.EAI_AGAIN, "aurora-1.peers": socket.EAI_NONAME}
@@ -518,9 +459,7 @@ async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets: Group, mo
         return [(0, 0, 0, "", ("127.0.0.1", 0))]
 
     monkeypatch.setattr(dialer, "socket", SimpleNamespace(**vars(socket) | {"getaddrinfo": getaddrinfo}))
-    one, other, gone = [nets.make() for _ in range(3)]
-    await one.start()
-    await other.start()
+    (one, other), gone = await nets.start(2), nets.make()
     one.set_peers([Peer(other.peer_id, (f"aurora-0.peers:{other.port}",)), Peer(gone.peer_id, ("aurora-1.peers:1",))])
     await eventually(lambda: one.unresolved() == ("aurora-0.peers",))
     del outage["aurora-0.peers"]

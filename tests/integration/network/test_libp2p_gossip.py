@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 
 import pytest
 import trio
@@ -20,28 +20,20 @@ from tests.integration.network.support import (
     AnyNetwork,
     Group,
     eventually,
-    group,
     in_network,
+    listen,
+    listen_to_payloads,
+    on,
     publish_until,
 )
 
-
-@pytest.fixture
-async def nets() -> AsyncIterator[Group]:
-    async with group("libp2p") as networks:
-        yield networks
-
-
-def listen(network: AnyNetwork) -> list[tuple[str, bytes]]:
-    got: list[tuple[str, bytes]] = []
-    network.subscribe(TOPIC, lambda author, payload: got.append((author, payload)))
-    return got
+pytestmark = on("libp2p")
 
 
 async def test_subscription_made_during_the_pubsub_handshake_reaches_the_peer(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, two = nets.make(), nets.make()
+    one, two = await nets.start(2)
     greeting = asyncio.Event()
     loop = asyncio.get_running_loop()
 
@@ -64,14 +56,11 @@ async def test_subscription_made_during_the_pubsub_handshake_reaches_the_peer(
 
         monkeypatch.setattr(session._host, "new_stream", slowly)
 
-    await one.start()
-    await two.start()
     await in_network(one, greet_slowly)
     nets.introduce(one, two)
     async with asyncio.timeout(PATIENCE):
         await greeting.wait()
-    got: list[bytes] = []
-    one.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(one)
     await publish_until(two, b"heard", lambda: b"heard" in got)
 
 
@@ -93,9 +82,7 @@ async def test_messages_are_not_relayed_in_a_full_mesh(nets: Group) -> None:
 
 
 async def test_messages_are_relayed_to_peers_not_connected_to_the_author(nets: Group) -> None:
-    one, between, three = nets.make(), nets.make(), nets.make()
-    for network in (one, between, three):
-        await network.start()
+    one, between, three = await nets.start(3)
     one.set_peers([nets.peer(between)])
     between.set_peers([nets.peer(one), nets.peer(three)])
     three.set_peers([nets.peer(between)])

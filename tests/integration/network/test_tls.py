@@ -6,31 +6,30 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import AsyncIterator
 
 import pytest
 import uvloop
 
-from agentworld_node.network import handshake, lookup, stream, tls, tls_stream
+from agentworld_node.network import handshake, lookup, tls, tls_stream
 from agentworld_node.network.envelopes import add_length_prefix
 from agentworld_node.network.frames import MAX_FRAGMENT_BYTES, Kind, encode_request
 from agentworld_node.network.interface import Limits, Peer, PeerUnavailable, RequestFailed
-from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group
-
-
-@pytest.fixture
-async def nets(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    # a slow peer on a busy machine must not be considered dead
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
-    async with group("tls") as networks:
-        yield networks
+from tests.integration.network.support import (
+    ECHO,
+    PATIENCE,
+    TOPIC,
+    Group,
+    ask_until,
+    eventually,
+    group,
+    listen_to_payloads,
+)
 
 
 async def pair(nets: Group):
     """Return two connected networks, and the list of payloads that the first one receives."""
     one, two = await nets.mesh(2)
-    got = []
-    one.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    got = listen_to_payloads(one)
     await eventually(lambda: one.peer_id in two.streams and TOPIC in two.streams[one.peer_id].topics)
     return one, two, got
 
@@ -70,9 +69,7 @@ async def test_message_one_byte_over_the_limit_closes_the_stream(nets: Group) ->
     assert got == []
 
 
-async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(
-    nets: Group,
-) -> None:
+async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(nets: Group) -> None:
     one, two, _ = await pair(nets)
     for number in range(40):
         await two.publish(TOPIC, bytes([number]) * Limits().publish_bytes)
@@ -164,9 +161,7 @@ async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_auth
 async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES", 8)
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES_PER_HOST", 4)
-    gate, member = nets.make(), nets.make()
-    await gate.start()
-    await member.start()
+    gate, member = await nets.start(2)
     with contextlib.ExitStack() as silent:
         for host in ("127.0.0.2", "127.0.0.3", "127.0.0.4"):
             address = {"address": ("127.0.0.1", gate.port), "source_address": (host, 0)}
@@ -204,9 +199,7 @@ async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, s
 
 
 async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets: Group) -> None:
-    one, two = nets.make(), nets.make()
-    await one.start()
-    await two.start()
+    one, two = await nets.start(2)
     passed = []
 
     async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -234,9 +227,7 @@ async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets: Grou
 
 async def test_simultaneous_dials_leave_both_ends_with_the_same_stream(nets: Group) -> None:
     for _ in range(10):
-        one, two = sorted((nets.make(), nets.make()), key=lambda network: network.peer_id)
-        await one.start()
-        await two.start()
+        one, two = sorted(await nets.start(2), key=lambda network: network.peer_id)
         dials = one._dial("127.0.0.1", two.port, two.peer_id), two._dial("127.0.0.1", one.port, one.peer_id)
         await asyncio.gather(*dials, return_exceptions=True)
         assert await ask_until(two, one.peer_id, b"here") == b"here"
@@ -286,9 +277,7 @@ async def test_lookups_forwarded_for_an_unknown_peer_are_limited(nets: Group) ->
 
 
 async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets: Group, monkeypatch) -> None:
-    one, two = nets.make(), nets.make()
-    await one.start()
-    await two.start()
+    one, two = await nets.start(2)
     pieces = frame(Kind.TOPICS | 0x80, bytes(MAX_FRAGMENT_BYTES))
     monkeypatch.setattr(tls_stream.TlsStream, "send_names", lambda stream, *_: stream._transport.write(pieces))
     with pytest.raises(PeerUnavailable):
@@ -314,9 +303,7 @@ async def test_false_neighbor_list_from_an_unknown_peer_does_not_suppress_relayi
 
 @pytest.mark.parametrize(("host", "sent"), [("localhost", "localhost"), ("127.0.0.1", None)])
 async def test_dial_sends_the_host_name_as_sni(nets: Group, host: str, sent: str | None) -> None:
-    dialling, answering = nets.make(), nets.make()
-    await dialling.start()
-    await answering.start()
+    dialling, answering = await nets.start(2)
     server_names = []
     answering._context.sni_callback = lambda _connection, name, _context: server_names.append(name)
     dialling.set_peers([Peer(answering.peer_id, (f"{host}:{answering.port}",))])

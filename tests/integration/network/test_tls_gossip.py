@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import os
 import sys
-from collections.abc import AsyncIterator
 from functools import partial
 
 import pytest
@@ -14,21 +13,15 @@ from agentworld_node.network import stream, tls
 from agentworld_node.network.frames import Kind
 from agentworld_node.network.interface import Limits
 from agentworld_node.network.tls import TlsNetwork
-from tests.integration.network.support import PATIENCE, TOPIC, Group, ask_until, eventually, group, publish_until
-
-
-@pytest.fixture(params=["tls", "both"])
-async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    # A slow peer on a busy machine must not be considered dead.
-    monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", PATIENCE)
-    async with group(request.param) as networks:
-        yield networks
-
-
-def listen(network: TlsNetwork, topic: str = TOPIC) -> list[tuple[str, bytes]]:
-    got: list[tuple[str, bytes]] = []
-    network.subscribe(topic, lambda author, payload: got.append((author, payload)))
-    return got
+from tests.integration.network.support import (
+    TOPIC,
+    Group,
+    ask_until,
+    eventually,
+    listen,
+    on,
+    publish_until,
+)
 
 
 def acquaint(*networks: TlsNetwork, guests: int = 0) -> None:
@@ -37,13 +30,14 @@ def acquaint(*networks: TlsNetwork, guests: int = 0) -> None:
         network.admit([one.peer_id for one in networks[guests:]], banned=())
 
 
-async def members(nets: Group, count: int, *, limits: Limits | None = None) -> list[TlsNetwork]:
+async def members(nets: Group, count: int) -> list[TlsNetwork]:
     """Start `count` networks that know each other, with a stream between each pair."""
-    networks = [network for network in await nets.mesh(count, limits=limits) if isinstance(network, TlsNetwork)]
+    networks = await nets.mesh(count)
     acquaint(*networks)
     return networks
 
 
+@on("tls", "both")
 async def test_direct_messages_between_members_are_unsigned_and_delivered_once(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -67,6 +61,7 @@ def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -
     return all((author, payload) in heard for author, heard in peers)
 
 
+@on("tls", "both")
 async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -98,9 +93,7 @@ async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(
 
 async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
     """Start networks in a line, each connected only to its neighbors. The first `guests` are not known peers."""
-    networks = [network for network in (nets.make() for _ in range(count)) if isinstance(network, TlsNetwork)]
-    for network in networks:
-        await network.start()
+    networks = await nets.start(count)
     for before, after in itertools.pairwise(networks):
         after.set_peers([nets.peer(before)])
     acquaint(*networks, guests=guests)
@@ -111,6 +104,7 @@ async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
 
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
+@on("tls", "both")
 async def test_messages_are_relayed_once_along_a_chain_of_members(nets: Group, guests: int) -> None:
     networks = await chain_of(nets, 4, guests=guests)
     got = [listen(network) for network in networks]
@@ -123,6 +117,7 @@ async def test_messages_are_relayed_once_along_a_chain_of_members(nets: Group, g
     assert author.connected() == (networks[1].peer_id,)
 
 
+@on("tls", "both")
 async def test_messages_are_bridged_to_an_unconnected_libp2p_node(nets: Group) -> None:
     author, between, far = nets.make(), nets.make(kind="both"), nets.make(kind="libp2p")
     got = listen(far)
@@ -149,6 +144,7 @@ async def test_relayed_message_without_a_valid_author_signature_is_dropped(nets:
 
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
+@on("tls", "both")
 async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Group, guests: int) -> None:
     networks = await nets.mesh(4)
     got, author = [listen(network) for network in networks], networks[0]
@@ -166,6 +162,7 @@ async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Gro
     assert sum(network.counters()["duplicates"] for network in networks) < 50
 
 
+@on("tls", "both")
 async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (stream, tls):  # a network reads its setting at this interval
         monkeypatch.setattr(module, "CHECK_INTERVAL_SECONDS", 0.1)
