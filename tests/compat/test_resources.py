@@ -16,7 +16,7 @@ from agentworld_core.manifests.resources import parse_manifest
 from agentworld_supervisor.manifests import read_manifests
 from tests.archives import extract
 from tests.chart.crd import FILES, ROOT, crd
-from tests.compat.conftest import RELEASES
+from tests.compat.conftest import RELEASE_7, since
 from tests.integration.worlds import resource
 
 EXAMPLES = ("quickstart", "kubernetes/world.yaml", "kubernetes/world-full.yaml")
@@ -44,11 +44,11 @@ SMALLER = ("minimum", "minLength", "minItems", "minProperties")
 LARGER = ("maximum", "maxLength", "maxItems", "maxProperties")
 
 
-@pytest.fixture(scope="module")
-def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The schemas of the newest release, which accept everything that the earlier ones did."""
-    folder = tmp_path_factory.mktemp("newest")
-    extract(RELEASES[-1] / "resources.tar.xz", folder)
+@pytest.fixture(scope="module", params=since(RELEASE_7))
+def schemas(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The schemas of each release from 0.6.0 on, which accept everything that the earlier ones did."""
+    folder = tmp_path_factory.mktemp("schemas")
+    extract(request.param / "resources.tar.xz", folder)
     return folder
 
 
@@ -79,8 +79,8 @@ def test_a_stored_validator_keeps_its_roles_without_effect() -> None:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_crd_fields_keep_their_type_default_and_range(newest: Path, kind: str) -> None:
-    before, now = yaml.load((newest / "crds" / FILES[kind]).read_text(), Loader=yaml.CSafeLoader), crd(kind)
+def test_crd_fields_keep_their_type_default_and_range(schemas: Path, kind: str) -> None:
+    before, now = yaml.load((schemas / "crds" / FILES[kind]).read_text(), Loader=yaml.CSafeLoader), crd(kind)
     assert now["spec"]["names"] == before["spec"]["names"]
     for old in before["spec"]["versions"]:
         new = next(item for item in now["spec"]["versions"] if item["name"] == old["name"])
@@ -88,9 +88,9 @@ def test_crd_fields_keep_their_type_default_and_range(newest: Path, kind: str) -
         assert not broken, "\n".join(broken)
 
 
-def test_chart_values_keep_their_type_and_range(newest: Path) -> None:
+def test_chart_values_keep_their_type_and_range(schemas: Path) -> None:
     """Helm stores the values of a release, and `helm upgrade` checks them against the new schema."""
-    old, new = (json.loads((place / CHART / "values.schema.json").read_text()) for place in (newest, ROOT))
+    old, new = (json.loads((place / CHART / "values.schema.json").read_text()) for place in (schemas, ROOT))
     broken = list(breaks(resolved(old, old), resolved(new, new), "values"))
     assert not broken, "\n".join(broken)
 
@@ -118,7 +118,7 @@ def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str
     for name in sorted(new.get("properties", {}).keys() - old.get("properties", {}).keys()):
         if "default" in new["properties"][name]:
             yield f"{place}.{name}: an API server fills it in, and the released operator rejects it (NoServerDefault)"
-    if place in FILLED_IN_BY_THE_OPERATOR:
+    if place in FILLED_IN_BY_THE_OPERATOR and "default" in old:
         new = {"default": FILLED_IN_BY_THE_OPERATOR[place], **new}
     if isinstance(new.get("default"), dict):  # new fields inside a default do not affect an old manifest
         known = {name: value for name, value in new["default"].items() if name in old.get("properties", {})}
