@@ -27,11 +27,9 @@ from agentworld_supervisor.ports import free_port
 from agentworld_util.extras import libp2p_notice
 from tests import processes
 from tests.integration import buckets
-from tests.integration.worlds import CLI, SECONDS, resource, run_cli
+from tests.integration.worlds import CLI, SECONDS, resource, run_json
 from tests.stranger import Leak, Stranger, listening_addresses
 from tests.waiting import until
-
-pytestmark = pytest.mark.integration
 
 SECRET, KEEPER = "open-sesame", "keeper-of-the-vault"
 HIDDEN = (SECRET, KEEPER, "vault.")
@@ -110,15 +108,9 @@ async def running(*words: str, program: tuple[str, ...] = CLI) -> AsyncIterator[
         await asyncio.to_thread(process.wait, SECONDS)
 
 
-async def run(*words: str) -> Any:
-    result = await run_cli(*words, "-o", "json")
-    assert result.returncode == 0, result.stdout + result.stderr
-    return json.loads(result.stdout)
-
-
 async def write_world(*more: dict[str, Any], **spec: Any) -> str:
     """Write the manifest of a World that starts with the rules of the vault, and return the name of the file."""
-    await run("module", "build", "vault.py", "--into", "vault")
+    await run_json("module", "build", "vault.py", "--into", "vault")
     return write_manifest(*more, **spec)
 
 
@@ -182,9 +174,9 @@ async def test_a_world_its_servers_its_fork_and_its_restore_are_closed(tmp_path:
         async with running("up", "-f", manifest, "--data", "world", "--port", "0") as up:
             link = await up.prints(LINK)
             await store_secret(link)
-            await run("share", "--data", "world", "--at", f"127.0.0.1:{share_port}")
+            await run_json("share", "--data", "world", "--at", f"127.0.0.1:{share_port}")
             (peer, *_) = json.loads((tmp_path / "world/peers.json").read_text())
-            genesis_hash = (await run("status", "--gateway", link))["genesis_hash"]
+            genesis_hash = (await run_json("status", "--gateway", link))["genesis_hash"]
             origin = ("--world", "aurora", "--genesis-hash", genesis_hash, "--peer", peer["addresses"][0])
             async with (
                 running("mcp", "--agent", "model", "--http", "0", "--gateway", link, "-o", "json") as mcp,
@@ -194,14 +186,14 @@ async def test_a_world_its_servers_its_fork_and_its_restore_are_closed(tmp_path:
                 await assert_copy_is_closed(await observer.prints(LINK), observer)
                 stranger = await assert_closed(link, up, mcp)
                 assert {share_port, mcp_port} < {port for _, port in stranger.channels}
-            await run("fork", "--as", "branch", "--data", "branch", "--gateway", link)
+            await run_json("fork", "--as", "branch", "--data", "branch", "--gateway", link)
 
         async with running("up", "--data", "branch", "--port", "0") as up:
             await assert_closed(await up.prints(LINK), up, world_id="branch")
 
         shutil.move("world/keys", "keys")
         shutil.rmtree("world")
-        await run("restore", "-f", manifest, "--keys", "keys", "--data", "world")
+        await run_json("restore", "-f", manifest, "--keys", "keys", "--data", "world")
         async with running("up", "--data", "world", "--port", "0") as up:
             await assert_closed(await up.prints(LINK), up)
 
@@ -222,7 +214,7 @@ async def test_a_development_world_is_closed() -> None:
 
 async def test_the_parties_of_a_shared_world_are_closed_also_before_it_is_founded() -> None:
     for name in ("ada", "bo"):
-        await run("card", name, "--address", f"127.0.0.1:{free_port()}", "--data", name)
+        await run_json("card", name, "--address", f"127.0.0.1:{free_port()}", "--data", name)
     founding = ("bootstrap", "aurora", "ada.card", "bo.card", "-f", await write_world())
     async with running(*founding, "--data", "ada", "--port", "0") as ada:
         invitation = await ada.prints(r"aw1\S+")
@@ -266,7 +258,7 @@ async def test_the_stranger_gets_into_a_world_that_is_opened() -> None:
             assert "GET /v1/socket (101)" in {leak.request for leak in leaks}
             assert await stranger.accepted_actions(member) == {"http"}
 
-        await run("apply", "-f", write_manifest(network={"peers": "Anyone"} | libp2p), "--data", "world", "--wait")
+        await run_json("apply", "-f", write_manifest(network={"peers": "Anyone"} | libp2p), "--data", "world", "--wait")
         async with GatewayClient(address, token_file="world/tokens/default", patience=SECONDS) as member:
             stranger, leaks = await attack(address, up)
             channels = {"peer", "libp2p"} if libp2p["libp2p"] else {"peer"}
