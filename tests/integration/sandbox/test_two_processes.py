@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests import processes
 
 pytestmark = pytest.mark.integration
 
@@ -64,60 +65,43 @@ while low + 1 < high:
     except CallFailed:
         high = middle
 outcomes["depth"] = low
+
+from tests.unit.sandbox import random_scripts
+folder = Path(sys.argv[1], "scripts")
+folder.mkdir(parents=True, exist_ok=True)
+outcomes["random rules"] = [random_scripts.outcomes(seed, folder) for seed in range(int(sys.argv[2]))]
 json.dump(outcomes, sys.stdout, sort_keys=True)
 """
 
 ROOT = Path(__file__).parents[3]
 
 
-def outcomes(cache: Path, **environment: str) -> dict[str, object]:
-    paths = os.pathsep.join([str(ROOT / "node"), str(ROOT)])
-    done = subprocess.run(
-        [sys.executable, "-c", SCRIPT, str(cache)],
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": paths, **environment},
-        capture_output=True,
-        check=False,
-        cwd="/",
-        text=True,
-        timeout=250,
-    )
+def run_script(script: str, *arguments: object, **variables: str) -> str:
+    """Run a new interpreter that inherits only the PATH and the cache directory, and return its output."""
+    inherited = {name: os.environ[name] for name in ("PATH", "XDG_CACHE_HOME")}
+    environment = {**inherited, "PYTHONPATH": os.pathsep.join([str(ROOT / "node"), str(ROOT)]), **variables}
+    done = processes.run([sys.executable, "-c", script, *arguments], env=environment, cwd="/", timeout=1500)
     assert done.returncode == 0, done.stderr
-    result: dict[str, object] = json.loads(done.stdout)
-    return result
-
-
-def test_outcomes_and_fuel_are_the_same_in_every_process(tmp_path: Path) -> None:
-    plain = outcomes(tmp_path / "one", PYTHONHASHSEED="0", LC_ALL="C", TZ="UTC")
-    other = outcomes(
-        tmp_path / "two", PYTHONHASHSEED="4711", LC_ALL="tr_TR.UTF-8", TZ="Asia/Kathmandu", HOME="/nowhere"
-    )
-    cached = outcomes(tmp_path / "one", PYTHONHASHSEED="1", PYTHONDEVMODE="1")
-    assert plain == other == cached
-    assert len(plain) > 20
-    assert isinstance(plain["depth"], int)
-    assert 1_000 < plain["depth"] < 999_999
+    return done.stdout
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(500, marks=pytest.mark.long)])
-def test_random_rules_give_the_same_results_in_every_process(count: int, tmp_path: Path) -> None:
-    """Compare the built modules, their results and their fuel, including rules that fail, recurse or loop forever.
+def test_outcomes_and_fuel_are_the_same_in_every_process(count: int, tmp_path: Path) -> None:
+    """Compare handwritten modules and ``count`` random rules, including rules that fail, recurse or loop forever.
 
-    The third process simulates a restart: it reuses the modules that the first one has stored.
+    The third process simulates a restart: it reuses the machine code and the modules that the first one has stored.
     """
-    script = f"""
-import json, sys
-from pathlib import Path
-from tests.unit.sandbox.random_scripts import outcomes
-print(json.dumps([outcomes(seed, Path(sys.argv[1])) for seed in range({count})]))
-"""
-    found = []
-    for seed, folder in (("0", tmp_path / "one"), ("4711", tmp_path / "two"), ("1", tmp_path / "one")):
-        folder.mkdir(exist_ok=True)
-        environment = {"PATH": os.environ["PATH"], "PYTHONPATH": f"{ROOT / 'node'}:{ROOT}", "PYTHONHASHSEED": seed}
-        command = [sys.executable, "-c", script, str(folder)]
-        found.append(subprocess.run(command, env=environment, capture_output=True, check=True, text=True).stdout)
-    assert found[0] == found[1] == found[2]
-    assert "out_of_fuel" in found[0]
+
+    def outcomes(cache: str, **variables: str) -> dict:
+        return json.loads(run_script(SCRIPT, tmp_path / cache, count, **variables))
+
+    plain = outcomes("one", PYTHONHASHSEED="0", LC_ALL="C", TZ="UTC")
+    other = outcomes("two", PYTHONHASHSEED="4711", LC_ALL="tr_TR.UTF-8", TZ="Asia/Kathmandu", HOME="/nowhere")
+    cached = outcomes("one", PYTHONHASHSEED="1", PYTHONDEVMODE="1")
+    assert plain == other == cached
+    assert len(plain) > 21
+    assert 1_000 < plain["depth"] < 999_999
+    assert "out_of_fuel" in str(plain["random rules"])
 
 
 def test_insufficient_address_space_raises_a_fault_instead_of_aborting() -> None:
@@ -131,13 +115,4 @@ try:
 except SandboxFault as fault:
     print(fault)
 """
-    done = subprocess.run(
-        [sys.executable, "-c", script],
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT / "node")},
-        capture_output=True,
-        check=False,
-        text=True,
-        timeout=250,
-    )
-    assert done.returncode == 0, done.stderr
-    assert "ulimit -v" in done.stdout
+    assert "ulimit -v" in run_script(script)
