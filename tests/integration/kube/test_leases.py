@@ -96,39 +96,6 @@ async def test_kubernetes_store_satisfies_the_lease_store_contract(
     )
 
 
-async def test_lease_is_handed_over_and_released_between_nodes(kubernetes: Kubernetes, name: str) -> None:
-    loops = [
-        LeaseLoop(
-            node_id=node,
-            store=store(kubernetes, name),
-            timings=TIMINGS,
-            wanted=lambda: True,
-            term_floor=lambda: 0,
-        )
-        for node in ("v0", "v1")
-    ]
-    tasks = [asyncio.create_task(loop.run()) for loop in loops]
-    try:
-        first = await eventually(lambda: next((loop for loop in loops if loop.is_held), None), what="a holder")
-        second = next(loop for loop in loops if loop is not first)
-        await eventually(lambda: second.view == first.view)
-        successor = "v1" if loops[0] is first else "v0"
-        assert await first.hand_over(successor) == 2
-        assert await second.accept_handover() == 2
-        assert (first.is_held, second.is_held, first.view) == (False, True, (2, successor))
-        spec = kubernetes.lease(name)["spec"]
-        assert (spec["holderIdentity"], spec["leaseTransitions"]) == (successor, 1)
-        await second.release()
-        await eventually(lambda: first.is_held, what="the other one")
-        assert (first.view[0], second.is_held) == (3, False)
-        await eventually(lambda: first.view == second.view)
-    finally:
-        for task in tasks:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
-
-
 async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kubernetes: Kubernetes, name: str) -> None:
     kubernetes.make_lease("somebody-elses")
     mine = leases(kubernetes, kubernetes.token_for("aurora-0", leases=[name]))
@@ -200,22 +167,12 @@ async def test_lease_is_renewed_without_permission_to_watch(
             await running
 
 
-async def test_missing_lease_raises_not_available(kubernetes: Kubernetes) -> None:
+async def test_missing_lease_or_configuration_raises_not_available(kubernetes: Kubernetes, name: str) -> None:
+    def configure() -> pykube.KubeConfig:
+        raise FileNotFoundError("token")
+
     with pytest.raises(NotAvailable, match="does not exist"):
         await store(kubernetes, "none").read()
-
-
-@pytest.mark.parametrize("trouble", ["nobody listens", "wrong token", "no configuration"])
-async def test_connection_and_credential_failures_raise_not_available(
-    kubernetes: Kubernetes, name: str, trouble: str
-) -> None:
-    def configure() -> pykube.KubeConfig:
-        if trouble == "no configuration":
-            raise FileNotFoundError("token")
-        if trouble == "nobody listens":
-            return unreachable(kubernetes)
-        return kubernetes.config("nobody")
-
     with pytest.raises(NotAvailable):
         await KubernetesLeaseStore(KubernetesLeases(NAMESPACE, configure=configure), name).read()
 

@@ -93,6 +93,10 @@ class Namespace:
     def world(self) -> Manifest:
         return self.request("GET", "World", "aurora")
 
+    def gateway(self, kind: str) -> Manifest:
+        """Return the spec of the gateways' object of this kind, which is empty if there is none."""
+        return self.objects(kind).get("aurora-gateway", {}).get("spec", {})
+
     def edit_gateway(self, **fields: Any) -> None:
         self.request("PATCH", "World", "aurora", {"spec": {"gateway": fields}}, content=MERGE_PATCH)
 
@@ -164,12 +168,6 @@ def create_world(kubernetes: Kubernetes, operator: Operator, *, validators: list
 
 
 @pytest.fixture
-def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
-    """A World that the test may change."""
-    return create_world(kubernetes, operator)
-
-
-@pytest.fixture
 def small(kubernetes: Kubernetes, operator: Operator) -> Namespace:
     """A World with one validator that the test may change. It takes far fewer requests to create and to reconcile."""
     return create_world(kubernetes, operator, validators=VALIDATORS[:1])
@@ -181,7 +179,7 @@ def shared(kubernetes: Kubernetes, operator: Operator) -> Namespace:
     return create_world(kubernetes, operator)
 
 
-def test_a_world_gets_validators_keys_leases_volumes_and_pods(shared: Namespace, operator: Operator) -> None:
+def test_a_world_gets_its_objects_and_is_not_ready_without_running_pods(shared: Namespace, operator: Operator) -> None:
     expected = {
         "Validator": VALIDATORS,
         "MembershipKey": KEYS,
@@ -206,6 +204,10 @@ def test_a_world_gets_validators_keys_leases_volumes_and_pods(shared: Namespace,
     for validator in shared.objects("Validator").values():
         assert [owner["uid"] for owner in validator["metadata"]["ownerReferences"]] == [world_uid]
 
+    operator.wait_until(lambda: "validators" in shared.world()["status"], "the number of ready validators")
+    assert shared.world()["status"]["validators"]["summary"] == "0/4"
+    assert shared.condition("Ready")["status"] == "False"
+
 
 def test_each_key_reports_the_private_key_in_its_secret(shared: Namespace, operator: Operator) -> None:
     def active_key_ids() -> dict[str, str | None]:
@@ -221,45 +223,32 @@ def test_each_key_reports_the_private_key_in_its_secret(shared: Namespace, opera
     assert len(set(stored_key_ids.values())) == len(KEYS)
 
 
-def test_a_world_whose_pods_do_not_run_is_not_ready(shared: Namespace, operator: Operator) -> None:
-    operator.wait_until(lambda: "validators" in shared.world()["status"], "the number of ready validators")
-    assert shared.world()["status"]["validators"]["summary"] == "0/4"
-    assert shared.condition("Ready")["status"] == "False"
-
-
-def test_deleted_children_are_recreated(aurora: Namespace, operator: Operator) -> None:
+def test_deleted_children_return_and_keys_and_volumes_outlive_their_world(small: Namespace, operator: Operator) -> None:
     def uid(kind: str, name: str) -> str | None:
-        return aurora.objects(kind).get(name, {}).get("metadata", {}).get("uid")
+        return small.objects(kind).get(name, {}).get("metadata", {}).get("uid")
 
     def delete_and_wait_for_replacement(kind: str, name: str) -> None:
         operator.wait_until(lambda: uid(kind, name) is not None, f"{kind} {name}")
         old_uid = uid(kind, name)
-        aurora.request("DELETE", kind, name)
+        small.request("DELETE", kind, name)
         operator.wait_until(lambda: uid(kind, name) not in (None, old_uid), f"a new {kind} {name}")
 
-    claim_names = set(aurora.objects("PersistentVolumeClaim"))
-    delete_and_wait_for_replacement("Pod", "aurora-1")
+    claim_names = set(small.objects("PersistentVolumeClaim"))
+    delete_and_wait_for_replacement("Pod", "aurora-0")
     delete_and_wait_for_replacement("Service", "aurora-gateway")
     delete_and_wait_for_replacement("Lease", "aurora-sequencer")
-    assert set(aurora.objects("PersistentVolumeClaim")) == claim_names, "the new pod must reuse its volume"
+    assert set(small.objects("PersistentVolumeClaim")) == claim_names, "the new pod must reuse its volume"
 
-
-def test_keys_and_volumes_are_not_garbage_collected_with_a_deleted_world(aurora: Namespace, operator: Operator) -> None:
-    aurora.request("DELETE", "World", "aurora")
-    operator.wait_until(lambda: not aurora.objects("World"), "the deletion of the World")
-    secrets = aurora.objects("Secret")
-    retained = [*(secrets[f"{key}-g1"] for key in KEYS), *aurora.objects("PersistentVolumeClaim").values()]
-    assert len(retained) == len(KEYS) + len(VALIDATORS)
-    for item in retained:
+    small.request("DELETE", "World", "aurora")
+    operator.wait_until(lambda: not small.objects("World"), "the deletion of the World")
+    secrets, (claim,) = small.objects("Secret"), small.objects("PersistentVolumeClaim").values()
+    for item in (secrets["aurora-0-g1"], secrets["aurora-governance-g1"], claim):
         # A garbage collector would delete every object whose owner is gone.
         assert not item["metadata"].get("ownerReferences"), item["metadata"]["name"]
         assert "deletionTimestamp" not in item["metadata"], item["metadata"]["name"]
 
 
 def test_service_policy_and_ingress_follow_the_exposure_fields(small: Namespace, operator: Operator) -> None:
-    def gateway(kind: str) -> Manifest:
-        return small.objects(kind).get("aurora-gateway", {}).get("spec", {})
-
     service = {"loadBalancerSourceRanges": ["203.0.113.0/24"], "externalTrafficPolicy": "Local"}
     peers = [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]
     small.edit_gateway(
@@ -267,17 +256,17 @@ def test_service_policy_and_ingress_follow_the_exposure_fields(small: Namespace,
         networkPolicyPeers=peers,
         ingress={"host": "world.example.com", "className": "nginx", "tls": {"secretRef": {"name": "public"}}},
     )
-    operator.wait_until(lambda: bool(gateway("Ingress")), "the Ingress")
-    assert gateway("Ingress")["tls"] == [{"hosts": ["world.example.com"], "secretName": "public"}]
-    assert service.items() <= gateway("Service").items()
-    assert [port["nodePort"] for port in gateway("Service")["ports"]] == [30_443]
-    assert gateway("NetworkPolicy")["ingress"][1]["from"][-2:] == peers
+    operator.wait_until(lambda: bool(small.gateway("Ingress")), "the Ingress")
+    assert small.gateway("Ingress")["tls"] == [{"hosts": ["world.example.com"], "secretName": "public"}]
+    assert service.items() <= small.gateway("Service").items()
+    assert [port["nodePort"] for port in small.gateway("Service")["ports"]] == [30_443]
+    assert small.gateway("NetworkPolicy")["ingress"][1]["from"][-2:] == peers
 
     small.edit_gateway(service=None, networkPolicyPeers=None, ingress=None)
-    operator.wait_until(lambda: not gateway("Ingress"), "the deletion of the Ingress")
-    assert gateway("Service")["type"] == "ClusterIP"
-    assert not service.keys() & gateway("Service").keys()
-    assert gateway("NetworkPolicy")["ingress"][1]["from"][-1] == {"podSelector": {}}
+    operator.wait_until(lambda: not small.gateway("Ingress"), "the deletion of the Ingress")
+    assert small.gateway("Service")["type"] == "ClusterIP"
+    assert not service.keys() & small.gateway("Service").keys()
+    assert small.gateway("NetworkPolicy")["ingress"][1]["from"][-1] == {"podSelector": {}}
 
 
 def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small: Namespace, operator: Operator) -> None:
@@ -317,9 +306,6 @@ def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small: 
 
 
 def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Operator) -> None:
-    def gateway(kind: str) -> Manifest:
-        return small.objects(kind).get("aurora-gateway", {}).get("spec", {})
-
     def edit_and_wait(restarted_at: str | None) -> None:
         """Set the annotation together with a field of the spec, whose generation shows when the operator is done."""
         spec = {"gateway": {"ingress": {"host": "world.example.com"}, "page": restarted_at is None}}
@@ -328,7 +314,7 @@ def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Op
         operator.wait_until(lambda: small.world()["status"]["observedGeneration"] == generation, "the reconcile")
 
     edit_and_wait("1")
-    template, rules = gateway("Deployment")["template"], gateway("Ingress")["rules"]
+    template, rules = small.gateway("Deployment")["template"], small.gateway("Ingress")["rules"]
     assert template["metadata"]["annotations"][RESTARTED_AT] == "1"
     solver = {"service": {"name": "solver", "port": {"number": 8089}}}
     rules[0]["http"]["paths"].insert(
@@ -336,10 +322,12 @@ def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Op
     )
     small.request("PATCH", "Ingress", "aurora-gateway", {"spec": {"rules": rules}}, content=MERGE_PATCH)
     edit_and_wait(None)
-    assert (gateway("Deployment")["template"], gateway("Ingress")["rules"]) == (template, rules)
+    assert (small.gateway("Deployment")["template"], small.gateway("Ingress")["rules"]) == (template, rules)
 
 
-def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(aurora: Namespace, operator: Operator) -> None:
+def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(kubernetes: Kubernetes, operator: Operator) -> None:
+    aurora = create_world(kubernetes, operator)
+
     def wait_until_seen(kind: str, *, former_uid: str = "") -> Manifest:
         def is_seen() -> bool:
             live = aurora.objects(kind).get("aurora-3")
@@ -481,9 +469,7 @@ async def test_a_service_account_token_names_one_agent(small: Namespace, operato
     assert policy.players.issuer_keys, "the node could not fetch them, and must not try"
 
     # There is no kubelet, so a node process gets the operator's policy from the test.
-    node = ProtectedNode(tmp_path)
-    node.start()
-    try:
+    with ProtectedNode(tmp_path) as node:
         await node.apply(players=policy.players, tls=None)
         agent_id = provider_agent_id(issuer, f"{accounts}:player-ada")
         assert await present(node.url, create_token("player-ada", "aurora")) == (200, agent_id)
@@ -491,5 +477,3 @@ async def test_a_service_account_token_names_one_agent(small: Namespace, operato
         assert await register(node.url, create_token("player-ada", "aurora"), agent_id) == "registered"
         assert (await present(node.url, create_token("player-ada")))[0] == 401, "a token for the API server"
         assert (await present(node.url, create_token("builder", "aurora")))[0] == 403
-    finally:
-        node.end()
