@@ -32,7 +32,7 @@ from agentworld_control.conditions import true
 from agentworld_control.health import mark_unobserved
 from agentworld_control.health_checks import check_manifests, describe_unknown_keys
 from agentworld_control.membership_result import MembershipResult
-from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
 from agentworld_core.membership.directory import is_shared
@@ -504,8 +504,11 @@ class Supervisor:
         finally:
             self.state = build_stopping_status(self.state, fleet)
             self._on_state(self.state)
-            with contextlib.suppress(OSError):  # a full disk must not prevent the shutdown
-                reconciler.save_reached_height()
+            try:
+                if self._lock.is_held():  # otherwise the path leads nowhere, or to another world
+                    reconciler.save_reached_height()
+            except AgentWorldError as error:  # a full disk must not prevent the shutdown
+                log.warning("failed to save the height of the world: %s", error)
             await self._agent_keys.close()
             await self._limits.close()
             await self._modules.close()

@@ -200,6 +200,11 @@ async def test_moved_world_stops_and_a_new_one_outlasts_a_closed_stdout_mistakes
     noted = world(1, network={"port": 4002})  # this field has no effect locally, so a notice goes to stderr
     async with LocalWorld(tmp_path, noted, key(generation=1)) as local:
         moved = await local.up()
+        # The height is saved when it doubles. After three blocks, the stop has one to save, and no directory for it.
+        async with local.client() as client:
+            for agent in agents(3):
+                (receipt,) = await client.submit(registrations([agent]), wait=True)
+                await local.when(lambda state, height=receipt["height"]: state.height == height, "the block is seen")
         nodes = local.note_processes()
         local.data.rename(tmp_path / "moved")
         assert "deleted, moved or replaced" in await local.ended()
