@@ -57,5 +57,5 @@ def test_the_stores_work_with_the_oldest_supported_sqlite(environment: dict[str,
     version = python(environment, "-c", "import sqlite3; print(sqlite3.sqlite_version_info[:2])")
     assert version.strip() == str(MIN_SQLITE)
     paths = [f"tests/unit/{name}" for name in STORE_TESTS]
-    options = ("-q", "-m", "not slow and not long", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}")
+    options = ("-q", "-m", "not long", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}")
     python(environment, "-m", "pytest", *options, *paths)
