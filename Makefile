@@ -17,9 +17,8 @@ PYTEST = $(BIN)/python -m pytest $(if $(LONG),,--record-times=$(TIMES_DIR)/$@.ts
   $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
 CLUSTER_TOOL := hack/cluster/cluster
 
-# The demos need only a third of the development dependencies. They reuse the environment of the tests if it exists.
-DEMO_VENV := $(if $(wildcard $(VENV)/.installed),$(VENV),.venv-demo)
-DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),test,node)
+# The demos need only a third of the development dependencies, and run on the newest Python.
+DEMO_VENV := .venv-demo
 
 # Number of seeds that the simulators run.
 SEEDS ?= 20
@@ -51,12 +50,12 @@ unexport PYTHONDONTWRITEBYTECODE
 ##@ Try it
 .PHONY: demo
 demo: ## Run an example town on this machine, with a web UI, until Ctrl-C
-	@hack/setup $(DEMO_LOCK) $(DEMO_VENV)
+	@hack/setup node $(DEMO_VENV)
 	@$(DEMO_VENV)/bin/python hack/demo.py build/demo
 
 .PHONY: demo-cluster
 demo-cluster: ## A world on Kubernetes: act, verify, change keys, replay an alert; CLUSTER=current uses the cluster of your KUBECONFIG
-	@hack/setup $(DEMO_LOCK) $(DEMO_VENV)
+	@hack/setup node $(DEMO_VENV)
 	@PATH="$(abspath $(DEMO_VENV))/bin:$$PATH" VENV="$(abspath $(DEMO_VENV))" hack/demo-cluster.sh
 
 ##@ Check it
