@@ -1,6 +1,7 @@
 """Drive a headless Chromium or Firefox that can reach only this machine.
 
 Chromium is controlled through the DevTools protocol and Firefox through WebDriver BiDi, so no driver program is needed.
+The tests use Chromium's headless shell, which has the same engine as the whole browser and starts five times as fast.
 """
 
 from __future__ import annotations
@@ -8,13 +9,19 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import ctypes
+import errno
 import hashlib
 import itertools
 import json
+import platform
+import shutil
+import socket
+import struct
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 import aiohttp
 import pytest
@@ -57,10 +64,34 @@ DISABLED_CHROMIUM_FEATURES = (
     # GWP-ASan moves a random sample of allocations to the end of a page, so an empty font name can get an odd address.
     # The system's fontconfig reads an odd pointer as an offset, and the browser crashes.
     *("GwpAsanMalloc", "GwpAsanPartitionAlloc"),
-    # Even a headless browser prepares its address bar and a spare renderer, which costs more than loading our page.
+    # Even without a window, the whole browser prepares its address bar and a spare renderer, which is costly.
     *("InitialWebUI", "PreloadTopChromeWebUI", "WebUIOmniboxAimPopup", "WebUIOmniboxPopup"),
     "SpareRendererForSitePerProcess",
 )
+SOCKET_SYSTEM_CALL = {"x86_64": 41, "aarch64": 198}.get(platform.machine()) if platform.system() == "Linux" else None
+
+
+def hide_network_changes() -> None:
+    """Deny routing sockets to this process and its descendants, with a seccomp filter.
+
+    Chromium watches such a socket, and aborts even requests to 127.0.0.1 with ERR_NETWORK_CHANGED when any interface
+    changes, as it does for each pod of a local cluster. No option turns that off. Without the socket, Chromium assumes
+    that it is online.
+    """
+    if SOCKET_SYSTEM_CALL is None:
+        return
+    load, skip_unless_equal, give, refuse, allow = 0x20, 0x15, 0x06, 0x50000, 0x7FFF0000
+    program = [
+        *((load, 0, 0, 0), (skip_unless_equal, 0, 5, SOCKET_SYSTEM_CALL)),
+        *((load, 0, 0, 16), (skip_unless_equal, 0, 3, socket.AF_NETLINK)),  # the first argument
+        *((load, 0, 0, 32), (skip_unless_equal, 0, 1, socket.NETLINK_ROUTE)),  # the third argument
+        *((give, 0, 0, refuse | errno.EAFNOSUPPORT), (give, 0, 0, allow)),
+    ]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in program))
+    prctl, set_no_new_privileges, set_seccomp, filter_mode = ctypes.CDLL(None).prctl, 38, 22, 2
+    prctl(set_no_new_privileges, 1, 0, 0, 0)
+    if prctl(set_seccomp, filter_mode, struct.pack("HP", len(program), ctypes.addressof(code))):
+        raise OSError("the kernel has refused the seccomp filter")
 
 
 class PageNavigated(AssertionError):
@@ -72,12 +103,34 @@ class Page(ABC):
 
     package: ClassVar[str]
     """The name of the browser's Debian package, which is also the name of its executable."""
+    before_start: ClassVar[Callable[[], None] | None] = None
+    """A function that runs in the browser's new process."""
 
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse):
-        self._socket = socket
+    def __init__(self, connection: aiohttp.ClientWebSocketResponse):
+        self._socket = connection
         self._numbers = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self.problems: list[str] = []
+
+    @property
+    def faults(self) -> list[str]:
+        """The problems other than denied requests and cut connections, which Chromium logs too."""
+        return [problem for problem in self.problems if not problem.startswith(CONNECTION_PROBLEMS)]
+
+    @classmethod
+    def executable(cls) -> str:
+        return cls.package
+
+    @classmethod
+    @contextlib.asynccontextmanager
+    async def attach(cls, address: str) -> AsyncIterator[Self]:
+        """Yield the page whose WebSocket for commands has this URL."""
+        async with aiohttp.ClientSession() as session, session.ws_connect(address, max_msg_size=0) as connection:
+            tab = cls(connection)
+            reading = asyncio.create_task(tab.read())
+            await tab.begin()
+            yield tab
+            reading.cancel()
 
     @staticmethod
     @abstractmethod
@@ -86,7 +139,7 @@ class Page(ABC):
 
     @staticmethod
     @abstractmethod
-    async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
+    async def find_socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         """Return the URL of the WebSocket that accepts commands, or None if the browser has not opened it yet."""
 
     @abstractmethod
@@ -131,6 +184,10 @@ class Page(ABC):
         assert "error" not in response, response
         return response["result"]
 
+    async def waits_for(self, script: str, what: str) -> Any:
+        """Wait until a JavaScript expression has a true value, and return it."""
+        return await until(lambda: self.run(script), what)
+
     async def shows(self, selector: str, *texts: str) -> None:
         """Wait until a visible element matches the selector and contains all the texts.
 
@@ -157,13 +214,13 @@ class Page(ABC):
         await self.shows(selector, text)
         elements = f"[...document.querySelectorAll({json.dumps(selector)})]"
         script = f"{elements}.find((one) => one.innerText.includes({json.dumps(text)})).click(), true"
-        await until(lambda: self.run(script), f"{selector} with the text {text!r} is clicked")
+        await self.waits_for(script, f"{selector} with the text {text!r} is clicked")
 
     async def put(self, selector: str, value: object) -> None:
         """Wait for an input element, set its value and fire an ``input`` event, as typing would."""
         script = f"const one = document.querySelector({json.dumps(selector)}); one.value = {json.dumps(value)};"
         script = f"{{ {script} one.dispatchEvent(new Event('input', {{ bubbles: true }})); true; }}"
-        await until(lambda: self.run(script), f"{selector} is filled in")
+        await self.waits_for(script, f"{selector} is filled in")
 
     async def hold(self, part: str = "", most: int = 10**9) -> None:
         """Delay the first ``most`` fetch responses whose URL contains ``part``, until ``release()`` runs in the page.
@@ -177,28 +234,27 @@ class Page(ABC):
         """Assert that the loaded page opens a WebSocket within the context, and receives a result on it."""
         await self.run(AWAIT_HANDSHAKES + COUNT_SOCKET_RESULTS)
         yield
-        await until(lambda: self.run("socketResults"), "a result has arrived on a WebSocket")
+        await self.waits_for("socketResults", "a result has arrived on a WebSocket")
 
 
 class Chromium(Page):
-    package = "chromium"
+    package = "chromium-headless-shell"
+    before_start = hide_network_changes
+
+    @classmethod
+    def executable(cls) -> str:
+        # Debian's script on the PATH starts the shell as a child, which would survive the script's kill.
+        return shutil.which(cls.package, path="/usr/lib/chromium") or cls.package
 
     @staticmethod
     def options(profile: Path) -> list[str]:
         return [
-            "--headless=new",
             "--no-sandbox",  # required as root and in containers
             f"--disable-features={','.join(DISABLED_CHROMIUM_FEATURES)}",
-            "--no-startup-window",
-            "--disable-extensions",
-            "--disable-component-extensions-with-background-pages",
-            "--window-size=1280,860",
+            "--window-size=1280,720",
             "--disable-gpu",
             "--disable-dev-shm-usage",
             "--disable-background-networking",
-            "--disable-component-update",
-            "--disable-sync",
-            "--no-first-run",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
             "--remote-debugging-port=0",
             f"--user-data-dir={profile}",
@@ -212,7 +268,7 @@ class Chromium(Page):
         return f"--ignore-certificate-errors-spki-list={base64.b64encode(digest).decode()}"
 
     @staticmethod
-    async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
+    async def find_socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         port_file = profile / "DevToolsActivePort"
         lines = port_file.read_text().splitlines() if port_file.exists() else []
         if len(lines) < 2:
@@ -242,18 +298,36 @@ class Chromium(Page):
     async def another_tab(self) -> AsyncIterator[Chromium]:
         """Open a tab that shares this tab's profile. It gets a window of its own, so that both tabs stay visible."""
         target = await self.call("Target.createTarget", url="about:blank", newWindow=True)
-        host, port = self._socket.get_extra_info("peername")
-        async with (
-            aiohttp.ClientSession() as session,
-            session.ws_connect(f"ws://{host}:{port}/devtools/page/{target['targetId']}", max_msg_size=0) as socket,
-        ):
-            tab = Chromium(socket)
+        async with self._attach_to(target["targetId"]) as tab:
             tab.problems = self.problems
-            reading = asyncio.create_task(tab.read())
-            await tab.begin()
             yield tab
-            reading.cancel()
         await self.call("Target.closeTarget", **target)
+
+    @contextlib.asynccontextmanager
+    async def popup(self, address: str) -> AsyncIterator[Chromium]:
+        """Attach to the window that this page has opened at ``address``. On exit, wait until it has closed."""
+
+        async def find() -> str | None:
+            targets = (await self.call("Target.getTargets"))["targetInfos"]
+            return next((target["targetId"] for target in targets if target["url"].startswith(address)), None)
+
+        async def is_closed() -> bool:
+            return await find() is None
+
+        async with self._attach_to(await until(find, "the other page is open")) as window:
+            yield window
+        await until(is_closed, "the other page is closed")
+
+    def _attach_to(self, target_id: str) -> contextlib.AbstractAsyncContextManager[Chromium]:
+        host, port = self._socket.get_extra_info("peername")
+        return Chromium.attach(f"ws://{host}:{port}/devtools/page/{target_id}")
+
+    @contextlib.asynccontextmanager
+    async def running_first(self, source: str) -> AsyncIterator[None]:
+        """Run a script before the own scripts of each page that is opened within the context."""
+        script = await self.call("Page.addScriptToEvaluateOnNewDocument", source=source)
+        yield
+        await self.call("Page.removeScriptToEvaluateOnNewDocument", **script)
 
     async def give(self, selector: str, file: Path) -> None:
         """Select a file in a file input."""
@@ -268,17 +342,38 @@ class Chromium(Page):
         return params["entry"]["text"] if is_error else None
 
 
+class WholeChromium(Chromium):
+    """The browser that users have, with its own pages, such as the warning about a certificate."""
+
+    package = "chromium"
+    before_start = None  # the filter would disable the setuid helper of its sandbox
+
+    @classmethod
+    def executable(cls) -> str:
+        return cls.package
+
+    @staticmethod
+    def options(profile: Path) -> list[str]:
+        return [
+            *Chromium.options(profile),
+            *("--headless=new", "--no-startup-window", "--no-first-run", "--disable-sync"),
+            *("--disable-extensions", "--disable-component-extensions-with-background-pages"),
+            "--disable-component-update",
+        ]
+
+
 class Firefox(Page):
     package = "firefox-esr"
 
     @staticmethod
     def options(profile: Path) -> list[str]:
         profile.mkdir()
-        (profile / "user.js").write_text('user_pref("network.dns.disabled", true);\n')
+        settings = {"network.dns.disabled": "true", "network.notify.changed": "false"}
+        (profile / "user.js").write_text("".join(f'user_pref("{name}", {settings[name]});\n' for name in settings))
         return ["--headless", "--width=1280", "--height=860", "--remote-debugging-port=0", "--profile", str(profile)]
 
     @staticmethod
-    async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
+    async def find_socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         port_file = profile / "WebDriverBiDiServer.json"
         content = port_file.read_text() if port_file.exists() else ""  # the file may exist before it is complete
         return f"ws://127.0.0.1:{json.loads(content)['ws_port']}/session" if content.rstrip().endswith("}") else None
@@ -308,28 +403,26 @@ class Firefox(Page):
 
 
 @contextlib.asynccontextmanager
-async def page(folder: Path, kind: type[Page], *extra_options: str) -> AsyncIterator[Page]:
+async def page[Kind: Page](folder: Path, kind: type[Kind], *extra_options: str) -> AsyncIterator[Kind]:
     """Start a browser, yield a new page, and kill the browser on exit. Skip the test if the browser is unavailable."""
     missing = provide({kind.package: kind.package})
     if missing is not None:
         pytest.skip(missing)
+    folder.mkdir(exist_ok=True)  # noqa: ASYNC240 - a test's own directory
     profile, log = folder / "profile", folder / "browser.log"
     with log.open("wb") as out:
-        options = [*kind.options(profile), *extra_options]
-        process = await asyncio.create_subprocess_exec(kind.package, *options, stdout=out, stderr=out)
+        command = [kind.executable(), *kind.options(profile), *extra_options]
+        process = await asyncio.create_subprocess_exec(*command, stdout=out, stderr=out, preexec_fn=kind.before_start)
     try:
         async with aiohttp.ClientSession() as session:
 
-            async def address() -> str | None:
+            async def find_address() -> str | None:
                 assert process.returncode is None, log.read_text()
-                return await kind.socket(profile, session)
+                return await kind.find_socket(profile, session)
 
-            async with session.ws_connect(await until(address, "the browser has started"), max_msg_size=0) as socket:
-                new_page = kind(socket)
-                reading = asyncio.create_task(new_page.read())
-                await new_page.begin()
-                yield new_page
-                reading.cancel()
+            address = await until(find_address, "the browser has started", pause=0.02)
+        async with kind.attach(address) as new_page:
+            yield new_page
     finally:
         if process.returncode is None:
             process.kill()

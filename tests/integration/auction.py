@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
-from agentworld_sandbox.scripts import build_script
-from tests.integration.worlds import LocalWorld, world
+from tests.integration.pages import create_world
+from tests.integration.worlds import LocalWorld
 
 RULES = '''"""Bid in secret for one lot after another. The highest bid wins when the time is up.
 
@@ -87,12 +86,4 @@ def begin(game, now_ms):
 
 
 def create_auction(folder: Path) -> LocalWorld:
-    artifact = {"configMapKeyRef": {"name": "auction", "key": "auction.wasm"}}
-    modules = [{"moduleId": "auction", "version": "1.0.0", "artifact": artifact}]
-    local = LocalWorld(folder, world(1, genesis={"modules": modules}))
-    code, manifest = build_script("auction.py", RULES.encode())
-    beside = folder / "manifests" / "auction"
-    beside.mkdir()
-    (beside / "auction.wasm").write_bytes(code)
-    (beside / "manifest.json").write_text(json.dumps(manifest))
-    return local
+    return create_world(folder, "auction", RULES)

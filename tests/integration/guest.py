@@ -15,21 +15,20 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.browser import Chromium, page
+from tests.browser import WholeChromium, page
 from tests.integration.blackbox.isolation import is_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
-from tests.integration.test_page_agents import join
+from tests.integration.pages import join
 from tests.integration.worlds import CLI
-from tests.waiting import until
 
 HOST = "198.18.0.10"
 THERE = ("nsenter", f"--net={NAMESPACES / 'host'}")
 
 
-class Guest(Chromium):
+class Guest(WholeChromium):
     @staticmethod
     def options(profile: Path) -> list[str]:
-        return [f"{one}, EXCLUDE {HOST}" if "resolver-rules" in one else one for one in Chromium.options(profile)]
+        return [option.replace("EXCLUDE", f"EXCLUDE {HOST}, EXCLUDE", 1) for option in WholeChromium.options(profile)]
 
 
 def on_the_host(*words: str) -> str:
@@ -53,7 +52,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
     async with page(folder, Guest) as seen:
         await seen.open(f"https://{HOST}:8443/")
         await seen.shows("#details-button", "")  # on the browser's certificate warning
-        await until(lambda: seen.run("document.readyState === 'complete'"), "the warning takes clicks")
+        await seen.waits_for("document.readyState === 'complete'", "the warning takes clicks")
         await seen.click("#details-button")
         await seen.click("#proceed-link")
         await seen.shows("body", "invitation link")

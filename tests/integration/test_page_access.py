@@ -10,13 +10,13 @@ from urllib.parse import quote
 import pytest
 
 from agentworld_core.access import ClientRules
-from tests.browser import CONNECTION_PROBLEMS, Chromium, Page, page
+from tests.browser import Chromium, Page, page
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
+from tests.integration.pages import PROMPT, confirm, is_visible, join, sign_in, verify
 from tests.unit.node.material import registrations
 from tests.waiting import until
 
 TEAM, AUDITORS = TOKENS["team"], TOKENS["auditors"]
-PROMPT = "#sign-in-dialog:modal"
 # A dialog's close event is asynchronous. In a busy browser, the user can do all of this before it arrives.
 REOPEN_AND_TYPE = """
 document.querySelector("#sign-in-dialog").addEventListener("close", () => (window.hasCloseEvent = true));
@@ -46,8 +46,7 @@ async def seen(node: ProtectedNode, tmp_path: Path) -> AsyncIterator[Page]:
     assert node.policy.tls is not None
     async with page(tmp_path, Chromium, Chromium.trust_option(node.policy.tls.chain)) as tab:
         yield tab
-        # Chromium logs every denied request and every stream that is cut. Anything else is a bug or a CSP violation.
-        assert [problem for problem in tab.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
+        assert not tab.faults
 
 
 async def register(node: ProtectedNode, prefix: str) -> int:
@@ -55,18 +54,6 @@ async def register(node: ProtectedNode, prefix: str) -> int:
     async with node.client_with(TEAM) as client:
         (receipt,) = await client.submit(registrations(1, prefix=prefix)[1], wait=True)
     return receipt["height"]
-
-
-async def sign_in(seen: Page, text: str) -> None:
-    await seen.shows(PROMPT)
-    await seen.put("#token", text)
-    await seen.click("#sign-in-form button.main")
-
-
-async def is_visible(seen: Page, selector: str) -> bool:
-    visible = await seen.run(f"document.querySelector('{selector}').checkVisibility({{ visibilityProperty: true }})")
-    assert visible is not None
-    return visible
 
 
 async def test_link_signs_in_until_the_user_signs_out(node: ProtectedNode, seen: Page) -> None:
@@ -81,20 +68,17 @@ async def test_link_signs_in_until_the_user_signs_out(node: ProtectedNode, seen:
 
     await seen.click("#live")
     await seen.click("#act")
-    await seen.put("#details input", "ivy")
-    await seen.click("#join-form button")
+    await join(seen, "ivy")
     await seen.shows("#act", "ivy")
     await seen.click("#events button", "ivy")  # this row has arrived on the event stream
-    await seen.click("#verify")
-    await seen.shows("#details [role=status] .good", "receipt")
+    await verify(seen, "receipt")
     await seen.shows("#details", f"--gateway {node.url}", "AGENTWORLD_TOKEN")
     assert TEAM not in await seen.run("document.documentElement.outerHTML")
 
     await seen.open(f"{node.url}/")
     await seen.shows("#act", "ivy")
     assert not seen.problems, "no request was sent without the token"
-    await seen.click("#sign-out")
-    await seen.click("dialog button[value=yes]")
+    await confirm(seen, "#sign-out")
     await seen.shows(PROMPT)
     assert await seen.run("sessionStorage.length") == 0
 
@@ -137,7 +121,7 @@ async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node
     await seen.click("#sign-in")
     await seen.put("#token", "discarded")
     await seen.run(REOPEN_AND_TYPE)
-    await until(lambda: seen.run("window.hasCloseEvent"), "the close event has arrived")
+    await seen.waits_for("window.hasCloseEvent", "the close event has arrived")
     assert await seen.run("token.value") == "typed"
     await sign_in(seen, AUDITORS)
     await seen.shows("#notice[data-topics=role]", "Submit")
@@ -155,7 +139,7 @@ async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node
     odd_token = "a+b/c=&d%e#f-0123456789"
     await node.apply(clients=ClientRules(anonymous="Read", tokens=(*GRANTS, grant("odd", "Submit", odd_token))))
     await seen.run(f"location.hash = {json.dumps('token=' + quote(odd_token, safe='+/='))}")
-    await until(lambda: seen.run("sessionStorage.getItem(sessionStorage.key(0)).startsWith('a+b')"), "it is stored")
+    await seen.waits_for("sessionStorage.getItem(sessionStorage.key(0)).startsWith('a+b')", "it is stored")
     await seen.shows("#act")
     assert await seen.run("location.href") == f"{node.url}/"
 

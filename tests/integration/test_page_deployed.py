@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pyrage
@@ -12,13 +11,13 @@ from yarl import URL
 from agentworld_client import keys
 from agentworld_client.agent import ConnectedAgent, connect
 from agentworld_client.bucket.layout import PAGE_ROWS
-from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.ports import free_port
-from tests.browser import CONNECTION_PROBLEMS, Chromium, Page, page
+from tests.browser import Chromium, Page, page
 from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.pages import create_world, verify
 from tests.integration.test_pruning import SNAPSHOT_INTERVAL, wait_until_pruned
 from tests.integration.test_sharing import behind_proxy
-from tests.integration.worlds import LocalWorld, world
+from tests.integration.worlds import LocalWorld
 from tests.system_packages import provide
 
 pytestmark = pytest.mark.integration
@@ -36,23 +35,14 @@ VALIDATORS = ["aurora-0", "aurora-1", "aurora-2"]
 HIGH, LOW, LAST = 228, 4, 77
 
 
-def create_world(folder: Path, bucket_port: int) -> LocalWorld:
-    artifact = {"configMapKeyRef": {"name": "bank", "key": "bank.wasm"}}
+def create_bank(folder: Path, bucket_port: int) -> LocalWorld:
     storage = {"snapshotInterval": SNAPSHOT_INTERVAL, "retainSnapshots": 1, "pruneToBucket": True}
-    manifest = world(
-        len(VALIDATORS),
-        consensus={"blockInterval": "10ms"},
-        genesis={"modules": [{"moduleId": "bank", "version": "1.0.0", "artifact": artifact}]},
-        storage={"objectStore": object_store(bucket_port), **storage},
-        backup={"recipients": [str(pyrage.x25519.Identity.generate().to_public())], "recoveryPoint": "1s"},
-    )
-    local = LocalWorld(folder, manifest, SECRET)
-    code, description = build_script("bank.py", BANK.encode())
-    beside = folder / "manifests" / "bank"
-    beside.mkdir()
-    (beside / "bank.wasm").write_bytes(code)
-    (beside / "manifest.json").write_text(json.dumps(description))
-    return local
+    spec = {
+        "consensus": {"blockInterval": "10ms"},
+        "storage": {"objectStore": object_store(bucket_port), **storage},
+        "backup": {"recipients": [str(pyrage.x25519.Identity.generate().to_public())], "recoveryPoint": "1s"},
+    }
+    return create_world(folder, "bank", BANK, SECRET, validators=len(VALIDATORS), **spec)
 
 
 async def test_page_reads_pruned_blocks_for_the_owner_and_for_guests_behind_a_proxy(tmp_path: Path) -> None:
@@ -60,7 +50,7 @@ async def test_page_reads_pruned_blocks_for_the_owner_and_for_guests_behind_a_pr
         pytest.skip(missing)
     port = free_port()
     with serving(tmp_path, port):
-        async with create_world(tmp_path, port) as local:
+        async with create_bank(tmp_path, port) as local:
             gateway = (await local.up()).gateway
             async with connect(gateway, key=keys.generate(), agent="ada") as ada:
                 await ada.register()
@@ -78,7 +68,7 @@ async def test_page_reads_pruned_blocks_for_the_owner_and_for_guests_behind_a_pr
                         await seen.open(links["look"])
                         await check_history(seen, str(URL(links["look"]).origin()), peak.height)
                         await check_playing(seen, links["play"], ada)
-                    assert not [problem for problem in seen.problems if not problem.startswith(CONNECTION_PROBLEMS)]
+                    assert not seen.faults
 
 
 async def check_history(seen: Page, address: str, peak_height: int) -> None:
@@ -88,8 +78,7 @@ async def check_history(seen: Page, address: str, peak_height: int) -> None:
 
     await seen.open(f"{address}/#{peak_height}&row=bank/accounts/ada")
     await seen.shows("#details", f"gold {HIGH}")
-    await seen.click("#verify")
-    await seen.shows("#details [role=status] .good", f"Block {peak_height}", "aurora-")
+    await verify(seen, f"Block {peak_height}", "aurora-")
 
     await seen.open(f"{address}/#block={peak_height}")
     await seen.shows("#details", "bank.set", f"gold {HIGH}", "proposed", *VALIDATORS)
@@ -101,6 +90,8 @@ async def check_history(seen: Page, address: str, peak_height: int) -> None:
 async def check_playing(seen: Page, link: str, ada: ConnectedAgent) -> None:
     """The proxy passes on the stream of blocks without delay, and the socket for actions."""
     await seen.open(link)
+    await seen.shows("#world", "aurora")
+    assert await seen.run("location.href") == f"{URL(link).origin()}/"
     await seen.click("#modules td button", f"{LAST}")
     await seen.shows("#details .chart", f"last {LAST}")
     await ada.act("bank.set", gold=999)

@@ -9,8 +9,7 @@ import pytest
 
 from agentworld.world import World
 from tests.browser import Chromium, Page, page
-from tests.integration.test_page_viewing import has_all
-from tests.waiting import until
+from tests.integration.pages import EDIT_ANSWERS, has_all, verify
 
 pytestmark = pytest.mark.integration
 
@@ -34,16 +33,6 @@ def note(state, action, names: list):
         rows("notes")[name] = {"text": "seen", "n": 1}
 """
 TRADES = 400
-# JavaScript that changes the gateway's answers. EDIT is a statement that may replace `answer`.
-EDIT_ANSWERS = """{
-  const ask = (window.realFetch ??= fetch);
-  window.fetch = async (address, options) => {
-    let answer = await ask(address, options);
-    const reply = (body, status) => (answer = new Response(JSON.stringify(body), { status, headers: answer.headers }));
-    EDIT;
-    return answer;
-  };
-}"""
 UNINDEXED = """if (String(address).includes("v1/actions/"))
   reply({ error: { code: "not_found", reason: "not_indexed", message: "not found", retryable: false } }, 404)"""
 REPLAYING = """if (String(address).includes("v1/status")) {
@@ -88,7 +77,7 @@ async def search(seen: Page, text: str, result: str) -> None:
 
 
 async def has_fragment(seen: Page, fragment: str) -> None:
-    await until(lambda: seen.run(f"location.hash === {fragment!r}"), f"the URL ends with {fragment}")
+    await seen.waits_for(f"location.hash === {fragment!r}", f"the URL ends with {fragment}")
 
 
 async def test_page_searches_pages_and_charts_the_whole_history(tmp_path: Path) -> None:
@@ -151,7 +140,7 @@ async def check_search(seen: Page, url: str, action_id: str) -> None:
     await seen.hold("since=")  # leaving the action then aborts the requests for its changes
     await seen.click("#events button", "price 74")
     await seen.shows("#details", action_id)
-    await until(lambda: seen.run("held === 2"), "the changes have been requested")
+    await seen.waits_for("held === 2", "the changes have been requested")
     await has_fragment(seen, f"#action={action_id}&at=2")
     await seen.run("history.back()")
     await seen.shows("#details-title", "zoe")
@@ -211,7 +200,7 @@ async def check_named_blocks(seen: Page, url: str, run: World) -> None:
     await seen.click("#play")
     compared = "document.querySelector('.compared')"
     is_in_step = f"{compared}.innerText.includes(`mia trades 4 → ${{{compared}.dataset.height - 4}}`)"
-    await until(lambda: seen.run(f"{compared}.dataset.height > 14 && {is_in_step}"), "playback passes an activation")
+    await seen.waits_for(f"{compared}.dataset.height > 14 && {is_in_step}", "playback passes an activation")
     await seen.click("#live")
     await seen.shows(at_rest("details", run.height), f"trades {TRADES + 2}")
 
@@ -249,7 +238,6 @@ async def check_proofs(seen: Page, url: str, action_id: str) -> None:
     await seen.run(EDIT_ANSWERS.replace("EDIT", FORGED))
     for selection in ("agent=zoe", "module=exchange", "row=exchange/accounts/zoe", f"action={action_id}"):
         await seen.run(f"location.hash = '2&{selection}'")
-        await until(lambda: seen.run("!document.querySelector('#details .bad')"), "the panel has been replaced")
+        await seen.waits_for("!document.querySelector('#details .bad')", "the panel has been replaced")
         await seen.shows(at_rest("details", 2), "75")
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .bad", "payload" if "action" in selection else "accounts/zoe")
+        await verify(seen, "payload" if "action" in selection else "accounts/zoe", verdict="bad")

@@ -15,7 +15,7 @@ from agentworld_client.agent import connect
 from tests.browser import Chromium, Page, page
 from tests.disruptive_player import EXPECTED_REFUSALS, disrupting
 from tests.integration.node.test_werewolf import VILLAGE, manifests
-from tests.integration.test_page_access import PROMPT
+from tests.integration.pages import PROMPT, submit
 from tests.integration.test_typescript_access import run
 from tests.integration.worlds import LocalWorld, resource, run_cli
 from tests.prerequisites import needs_nodejs
@@ -36,16 +36,13 @@ async def act(player: Any, kind: str, /, **payload: str) -> None:
     if not isinstance(player, Page):
         await player.act(kind, **payload)
         return
-    await player.put("#kind", kind)
-    for name, value in payload.items():
-        await player.put(f"#action-form [name={name}]", value)
-    await player.click("#action-form button")
+    await submit(player, kind, **payload)
     await player.shows("#action-form .good")
 
 
 async def read_role(player: Any) -> str:
     if isinstance(player, Page):
-        return await until(lambda: player.run(READ_ROLE), "the page shows its player's role")
+        return await player.waits_for(READ_ROLE, "the page shows its player's role")
     return (await player.view())["views"]["werewolf"]["my_role"]
 
 
@@ -78,9 +75,7 @@ async def test_two_browsers_and_five_programs_finish_a_game_while_an_eighth_play
         certificate = (await share(local, "--certificate"))["certificate"]
         pages: dict[str, Chromium] = {}
         for name in VILLAGE[:2]:
-            (tmp_path / name).mkdir()
             tab = await stack.enter_async_context(page(tmp_path / name, Chromium, Chromium.trust_option(certificate)))
-            assert isinstance(tab, Chromium)
             pages[name] = tab
             await tab.open(links[name])
         programs = {

@@ -28,7 +28,6 @@ from agentworld_core.access import ROLE_LIMIT_HEADER
 from agentworld_node.api.server import OPERATIONS
 from agentworld_supervisor.endpoints import find_endpoint
 from tests import processes
-from tests.browser import Chromium, page
 from tests.integration.blackbox import isolation
 from tests.integration.test_typescript_access import FORBID_POST, run
 from tests.integration.worlds import CLI, LocalWorld, run_cli, world
@@ -260,22 +259,6 @@ async def behind_proxy(local: LocalWorld, folder: Path) -> AsyncIterator[dict[st
     finally:
         caddy.kill()
         await caddy.wait()
-
-
-async def test_documented_reverse_proxy_also_requires_a_link(tmp_path: Path) -> None:
-    if missing := provide({"caddy": "caddy"}):
-        pytest.skip(missing)
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        await local.up()
-        async with behind_proxy(local, tmp_path) as links:
-            await seen.call("Security.setIgnoreCertificateErrors", ignore=True)  # the test's proxy uses its own CA
-            await seen.open(links["play"])
-            await seen.shows("#world", "aurora")
-            await seen.click("#act", "Join")
-            async with seen.submitting_over_a_socket():
-                await seen.click("#details button", "Join")
-            await seen.shows("#events li", "joined")
-            assert await seen.run("location.href") == f"{URL(links['play']).origin()}/"
 
 
 async def test_printed_certificate_is_valid_for_the_current_address(tmp_path: Path) -> None:
