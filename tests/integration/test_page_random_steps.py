@@ -14,11 +14,11 @@ import pytest
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
-from tests.browser import CONNECTION_PROBLEMS, Chromium, page
+from tests.browser import Chromium, page
+from tests.integration.pages import join
 from tests.integration.random_page.market import Truth, create_market
 from tests.integration.random_page.panels import CHECKS
 from tests.integration.random_page.walk import BOTS, PLAYER, Tab, Walk, draw_steps
-from tests.integration.test_page_agents import join
 
 pytestmark = pytest.mark.integration
 
@@ -50,7 +50,7 @@ async def take_steps(folder: Path, seed: int, count: int) -> Walk:
             for step in draw_steps(seed, count):
                 await walk.take(step)
             await walk.finish()
-            assert [problem for problem in first.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
+            assert not first.faults
         except Exception as error:
             error.add_note("\n".join([f"PAGE_SEED={seed} PAGE_STEPS={count} has taken these steps:", *walk.log]))
             raise

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import decode_value
-from agentworld_sandbox.scripts import build_script
-from tests.integration.worlds import LocalWorld, world
+from tests.integration.pages import create_world
+from tests.integration.worlds import LocalWorld
 
 RULES = '''"""Bid for lots, or give to the pot."""
 
@@ -70,16 +69,8 @@ type Numbers = dict[tuple[str, str], float]
 
 def create_market(folder: Path) -> LocalWorld:
     """Return the world. Its token ``default`` is the owner's, and ``players`` has the role Player."""
-    artifact = {"configMapKeyRef": {"name": "market", "key": "market.wasm"}}
-    modules = [{"moduleId": "market", "version": "1.0.0", "artifact": artifact}]
     tokens = [{"name": "default", "role": "Submit"}, {"name": "players", "role": "Player"}]
-    local = LocalWorld(folder, world(1, genesis={"modules": modules}, gateway={"access": {"tokens": tokens}}))
-    code, manifest = build_script("market.py", RULES.encode())
-    beside = folder / "manifests" / "market"
-    beside.mkdir()
-    (beside / "market.wasm").write_bytes(code)
-    (beside / "manifest.json").write_text(json.dumps(manifest))
-    return local
+    return create_world(folder, "market", RULES, gateway={"access": {"tokens": tokens}})
 
 
 @dataclass(frozen=True)
