@@ -1,4 +1,4 @@
-"""Fixtures for node tests: a world with a single validator."""
+"""Fixtures for node tests: a world with a single validator, and a rig for single components."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.node.material import PARAMETERS, Material
+from tests.unit.node.rig import Rig, rig
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 
 ALONE = dataclasses.replace(PARAMETERS, leaseless=True, snapshot_interval=3)
@@ -26,3 +27,10 @@ async def alone(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 async def node(alone: MemoryWorld) -> RunningNode:
     """Start the only validator of the ``alone`` world and return it."""
     return (await alone.start("v0"))[0]
+
+
+@pytest.fixture
+async def it(tmp_path: Path) -> AsyncIterator[Rig]:
+    """Provide a rig whose ledger has no blocks. Its data directory is ``tmp_path``."""
+    async with rig(tmp_path) as made:
+        yield made

@@ -18,6 +18,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import digest
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory
+from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.messages import (
     ActionEnvelope,
     Directory,
@@ -122,6 +123,11 @@ def agent(name: str) -> Agent:
     return Agent(signer(name), world_id=WORLD, actor_id=name, clock=lambda: time.time_ns())  # noqa: PLW0108
 
 
+def forged(action: ActionEnvelope) -> ActionEnvelope:
+    """Return an action with an invalid signature, which its id does not cover."""
+    return dataclasses.replace(action, signature=bytes(64))
+
+
 def registrations(count: int, *, prefix: str = "a") -> tuple[list[Agent], list[ActionEnvelope]]:
     """Return ``count`` new agents and the actions that register them."""
     agents = [agent(f"{prefix}{number}") for number in range(count)]
@@ -151,13 +157,23 @@ class Material:
         self.folder = folder
         self.validators = tuple(validators)
         self.names = (*validators, *others)
-        self.genesis = make_genesis(validators, parameters, modules=modules)
         self._lease = lease
         self.genesis_file = folder / "genesis.cbor"
-        self.genesis_file.write_bytes(encode(self.genesis))
+        self.write_genesis(make_genesis(validators, parameters, modules=modules))
         self.peers_file = folder / "peers.json"
         for name in self.names:
             self.write_node(name)
+
+    def write_genesis(self, genesis: Genesis) -> None:
+        self.genesis = genesis
+        self.genesis_file.write_bytes(encode(genesis))
+
+    def share_among_parties(self) -> None:
+        """Label each validator as the member of a party, which the first part of its name gives."""
+        first, key = self.genesis.directory, signer("gov")
+        members = tuple(with_party_labels(member, governance=key.key_id, address="") for member in first.members)
+        directory = add_signature(dataclasses.replace(first, members=members, signatures=()), key)
+        self.write_genesis(add_signature(dataclasses.replace(self.genesis, directory=directory, signatures=()), key))
 
     def node_folder(self, name: str) -> Path:
         return self.folder / name

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from agentworld_core.messages import BlockBundle, Equivocation
+from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation
 from agentworld_core.ordering.deferred import DeferredActions
 from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
 from agentworld_core.peer_scores import PeerScores
@@ -76,10 +76,10 @@ class Rig:
         self.stopping = asyncio.Event()
         self._peers: list[MemoryNetwork] = []
 
-    async def peer(self, name: str) -> MemoryNetwork:
-        """Start and return an in-memory peer with the id ``name``, connected to the node under test."""
+    async def peer(self, name: str, *, connected_to: str = ME) -> MemoryNetwork:
+        """Start and return an in-memory peer with the id ``name``, by default connected to the node under test."""
         network = self.hub.network(name)
-        network.set_peers([Peer(ME)])
+        network.set_peers([Peer(connected_to)])
         await network.start()
         self._peers.append(network)
         return network
@@ -131,6 +131,11 @@ class Rig:
         for bundle in bundles:
             await self.ledger.apply(bundle)
 
+    async def commit(self, *actions: ActionEnvelope, directory: Directory | None = None) -> None:
+        """Add a block with these actions to the chain and to the ledger."""
+        self.chain.commit(*actions, directory=directory)
+        await self.apply(self.chain.bundles[-1])
+
     def refused(self, topic: str) -> dict[str, int]:
         """Return the number of refused messages on a topic, by error code."""
         series = self.metrics._counters.get("agentworld_messages_refused_total", {})
@@ -145,30 +150,34 @@ class Rig:
 
 
 @asynccontextmanager
-async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
-    """Yield a rig with a running network. On exit, cancel the tasks of its roles and close it."""
-    test_rig: Rig | None = None
+async def background_tasks() -> AsyncIterator[asyncio.TaskGroup]:
+    """Yield a task group that cancels its tasks on exit. An error of the body is not wrapped in a group."""
     body_error: Exception | None = None
     try:
         async with asyncio.TaskGroup() as tasks:
-            test_rig = Rig(folder, chain or Chain(), tasks)
-            await test_rig.network.start()
             try:
-                yield test_rig
+                yield tasks
             except Exception as error:  # noqa: BLE001 - raised again below, outside of the group
                 body_error = error
             raise _CancelTasks
     except* _CancelTasks:
         pass
-    finally:
-        if test_rig is not None:
-            await test_rig.close()
     if body_error is not None:
         raise body_error
 
 
 class _CancelTasks(Exception):
-    """Raised inside a rig's task group to cancel its tasks."""
+    """Raised inside a task group to cancel its tasks."""
+
+
+@asynccontextmanager
+async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
+    """Yield a rig with a running network. On exit, cancel the tasks of its roles and close it."""
+    async with AsyncExitStack() as stack, background_tasks() as tasks:
+        made = Rig(folder, chain or Chain(), tasks)
+        stack.push_async_callback(made.close)
+        await made.network.start()
+        yield made
 
 
 def set_gateway_clock(monkeypatch: pytest.MonkeyPatch, name: str, clock: Callable[[], int]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -28,6 +27,7 @@ from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.storage.errors import StorageFull
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import settings_of
+from tests.unit.node.rig import background_tasks
 from tests.waiting import eventually
 
 QUICK: dict[str, Any] = {"backoff_ms": 100, "max_backoff_ms": 100, "max_attempts": 3, "timeout_ms": 120_000}
@@ -72,18 +72,10 @@ async def delivering(faults: Faults, queue: AlertQueue) -> AsyncIterator[AlertDe
         lease=LeaseConfig(),
         jitter=lambda: 1.0,
     )
-
-    class Over(Exception):
-        pass
-
     with queue:
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                found.start(tasks)
-                yield found
-                raise Over
-        except* Over:
-            pass
+        async with background_tasks() as tasks:
+            found.start(tasks)
+            yield found
 
 
 def settled(delivery: AlertDelivery, accepted: int) -> Callable[[], bool]:

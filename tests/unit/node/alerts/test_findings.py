@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from agentworld_client.nodes.status import FuelUse, MemberRevocations, Reconciliation
-from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
+from agentworld_core.alerts.rules import WARN, Alert, Finding, OpenAlert, Subject, raise_alerts
 from agentworld_core.consensus.status import COMPARING, IDLE, STORAGE_FULL, WriteProblem
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.world.modules import capacity
@@ -24,7 +24,6 @@ from tests.waiting import eventually
 
 
 def counters(node: RunningNode) -> Counters:
-    assert node.node.alerts is not None
     return node.node.alerts.delivery.counters
 
 
@@ -46,7 +45,6 @@ async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_pa
         await eventually(lambda: first.node.revocation_comparer.report.named("in_sync") == ("v1",))
         second.node.keyring.revocations.add(revocation("a" * 32, by="nobody"))
         await eventually(lambda: counters(first).delivered == 1)
-        assert first.node.alerts is not None
         (last,) = first.node.alerts.state().last
         assert (last.node_id, last.code) == ("v1", "reconcile_diverged")
         first.node.keyring.revocations.add(revocation("a" * 32, by="nobody"))
@@ -77,7 +75,6 @@ async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_reso
 
         (speaker,) = await eventually(speakers)
         other = world.nodes["v1" if speaker == "v0" else "v0"]
-        assert other.node.alerts is not None
         delivery = other.node.alerts.delivery
         said = Alert(
             world_id="aurora",
@@ -109,35 +106,24 @@ async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path: Pat
         assert alerts.delivery.find(alerts.settings.content.revocation) == []
 
 
-async def test_full_disk_is_not_reported_as_a_stalled_world(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert node.node.alerts is not None
-    delivery = node.node.alerts.delivery
-    monkeypatch.setattr(node.node.ledger.persistence, "full", True)
-    assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["disk_full"]
-
-
-async def test_a_damaged_backup_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert node.node.alerts is not None
-    delivery = node.node.alerts.delivery
-    monkeypatch.setattr(type(node.node.bucket), "damage", "the backup is damaged")
-    assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["backup_damaged"]
-
-
-async def test_a_nearly_full_state_and_an_expensive_call_are_reported(
+async def test_faults_of_the_disk_the_backup_the_state_and_the_rules_are_reported(
     node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert node.node.alerts is not None
     delivery = node.node.alerts.delivery
     await eventually(node.node.revocation_comparer.raises_world_alerts)
-    assert delivery.find(delivery.settings.content.revocation) == []
-    monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", capacity.state_size(node.node.ledger.chain.tree))
-    (finding,) = delivery.find(delivery.settings.content.revocation)
-    assert (finding.node_id, finding.code) == ("aurora", "state_nearly_full")
-    assert "100 %" in finding.message
+
+    def find_with(owner: object, name: str, value: object) -> list[Finding]:
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, value)
+            return delivery.find(delivery.settings.content.revocation)
+
+    assert [item.code for item in find_with(node.node.ledger.persistence, "full", True)] == ["disk_full"]
+    assert [item.code for item in find_with(type(node.node.bucket), "damage", "is damaged")] == ["backup_damaged"]
+    (finding,) = find_with(capacity, "DEFAULT_STATE_LIMIT", capacity.state_size(node.node.ledger.chain.tree))
+    assert (finding.node_id, finding.code, "100 %" in finding.message) == ("aurora", "state_nearly_full", True)
     for peak, codes in ((5_000_000, []), (5_000_001, ["fuel_use_high"])):
         uses = (FuelUse(module_id="lake", peak=peak, limit=10_000_000),)
-        monkeypatch.setattr(type(node.node.ledger), "fuel_uses", uses)
-        assert [item.code for item in delivery.find(delivery.settings.content.revocation)][1:] == codes
+        assert [item.code for item in find_with(type(node.node.ledger), "fuel_uses", uses)] == codes
 
 
 async def test_action_counts_as_waiting_while_the_node_may_not_vote(
@@ -161,7 +147,6 @@ async def test_double_vote_alert_stays_open_when_the_node_stops_reporting_world_
         running = world.nodes["v0"]
         running.node.ledger.evidence.add(proof("v1", directory=material.genesis.directory))
         await eventually(lambda: counters(running).delivered)
-        assert running.node.alerts is not None
         delivery = running.node.alerts.delivery
         assert [(last.node_id, last.code) for last in delivery.state().last] == [("v1", "double_vote")]
         monkeypatch.setattr(running.node.revocation_comparer, "raises_world_alerts", lambda: False)

@@ -6,24 +6,9 @@ import itertools
 import pytest
 
 from agentworld_core.alerts.redelivery import RedeliveryPolicy, RedeliveryRecord
-from agentworld_core.alerts.rules import Alert
 from agentworld_node.alerts import queue as module
 from agentworld_node.alerts.queue import AlertQueue
-
-
-def alerts(count, start=0):
-    return [
-        Alert(
-            world_id="aurora",
-            node_id="a",
-            code=f"code_{number}",
-            severity="warn",
-            message="something",
-            started_ms=number,
-            raised_ms=number,
-        )
-        for number in range(start, start + count)
-    ]
+from tests.unit.node.alerts.test_service import alerts
 
 
 def replay(queue, count, *, sinks=("log", "away", "back"), interval_ms=0, now_ms=9):
@@ -219,10 +204,6 @@ def test_queue_falls_back_to_memory_if_its_file_cannot_be_opened(tmp_path, caplo
     assert caplog.messages[-1].rpartition("; ")[2] == text_snapshot
 
 
-def about(alert, **changes):
-    return dataclasses.replace(alert, **changes)
-
-
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_newer_alert_replaces_an_undelivered_one_with_the_same_subject(queue, is_dead):
     (stalled,), (other,) = alerts(1), alerts(1, 1)
@@ -230,7 +211,7 @@ def test_newer_alert_replaces_an_undelivered_one_with_the_same_subject(queue, is
     for letter in queue.due("taken", now_ms=5, limit=9):
         queue.mark_delivered(letter)
     queue.mark_failed(queue.due("away", now_ms=5)[0], "no answer", due_ms=None if is_dead else 90, now_ms=6)
-    over = about(stalled, raised_ms=50, resolved=True, until_ms=40)
+    over = dataclasses.replace(stalled, raised_ms=50, resolved=True, until_ms=40)
     queue.accept([over], ["taken", "away"], max_waiting=2, now_ms=50)
     assert queue.counters().dead == int(is_dead)
     letters = queue.due("away", now_ms=99, limit=9) + deliver_replays(queue, "away")
@@ -244,7 +225,7 @@ def test_delivery_of_a_replaced_alert_leaves_the_newer_one_queued(queue):
     (alert,) = alerts(1)
     queue.accept([alert], ["log"], max_waiting=2, now_ms=5)
     (on_its_way,) = queue.due("log", now_ms=5)
-    queue.accept([about(alert, raised_ms=9)], ["log"], max_waiting=2, now_ms=9)
+    queue.accept([dataclasses.replace(alert, raised_ms=9)], ["log"], max_waiting=2, now_ms=9)
     queue.mark_delivered(on_its_way)
     assert [letter.alert.raised_ms for letter in queue.due("log", now_ms=9)] == [9]
     assert conserved(queue)
@@ -277,7 +258,11 @@ def test_restored_sink_gets_the_latest_version_of_its_pending_alerts(queue):
     queue.accept([stalled, full], ["gone", "log"], max_waiting=9, now_ms=5)
     dead, on_its_way = queue.due("gone", now_ms=5, limit=9)
     queue.mark_failed(dead, "the World has no such sink any more", due_ms=None, now_ms=6)
-    over, again, new = about(stalled, raised_ms=50, resolved=True), about(full, raised_ms=50), alerts(1, 2)[0]
+    over, again, new = (
+        dataclasses.replace(stalled, raised_ms=50, resolved=True),
+        dataclasses.replace(full, raised_ms=50),
+        alerts(1, 2)[0],
+    )
     queue.accept([over, again, new], ["log"], max_waiting=9, now_ms=50)
     queue.mark_delivered(on_its_way)
     replay(queue, 9, sinks=["gone", "log"], now_ms=99)

@@ -41,7 +41,7 @@ def signed_command(action: int = REPLAY, *letters: int, by: str = "v0", **change
     return sign(dataclasses.replace(plain, **changes), signer(by))
 
 
-def alerts(count: int) -> list[Alert]:
+def alerts(count: int, start: int = 0) -> list[Alert]:
     return [
         Alert(
             world_id="aurora",
@@ -52,7 +52,7 @@ def alerts(count: int) -> list[Alert]:
             started_ms=number,
             raised_ms=number,
         )
-        for number in range(count)
+        for number in range(start, start + count)
     ]
 
 

@@ -13,9 +13,7 @@ from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import app
 from agentworld_core.alerts.rules import CRITICAL, WARN, Alert
-from agentworld_core.codec import encode
 from agentworld_core.errors import Unsupported
-from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.signing import add_signature
 from agentworld_node.alerts.findings import AT_RISK_SECONDS
@@ -30,11 +28,7 @@ NAMES = ("a-0", "b-0", "b-1", "c-0")
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
     material = Material(tmp_path, validators=NAMES, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
-    first, key = material.genesis.directory, signer("gov")
-    members = tuple(with_party_labels(member, governance=key.key_id, address="") for member in first.members)
-    directory = add_signature(dataclasses.replace(first, members=members, signatures=()), key)
-    material.genesis = add_signature(dataclasses.replace(material.genesis, directory=directory, signatures=()), key)
-    material.genesis_file.write_bytes(encode(material.genesis))
+    material.share_among_parties()
     often = {"checkpointInterval": "5s", "reconcileInterval": "20s", "alerts": {"suppressWindow": "3s"}}
     material.write_settings({"revocation": often})
     async with memory_world(material) as running:

@@ -133,21 +133,16 @@ async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
 async def test_alertmanager_receives_firing_and_resolved_alerts(receiver: Receiver) -> None:
     await send("alertmanager", receiver.url + "/")
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, until_ms=1_050_000))
-    (path, _, first), (_, _, second) = receiver.requests
+    await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, raised_ms=5))
+    (path, _, first), (_, _, second), (_, _, third) = receiver.requests
     assert path == "/api/v2/alerts"
     (raised,), (resolved,) = json.loads(first), json.loads(second)
     assert raised["labels"] == {"alertname": "disk_full", "world": "aurora", "node": "v0", "severity": "critical"}
     assert raised["startsAt"] == resolved["startsAt"] == "1970-01-01T00:16:40.000+00:00"
     assert raised["endsAt"] == "1970-01-01T00:22:40.000+00:00", "what arrives much later is over"
     assert resolved["endsAt"] == "1970-01-01T00:17:30.000+00:00"
-
-
-async def test_ends_at_is_never_before_starts_at(receiver: Receiver) -> None:
-    """This can happen when the clock is set back, and Alertmanager would reject the alert on every attempt."""
-    await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, raised_ms=5))
-    ((_, _, body),) = receiver.requests
-    (sent,) = json.loads(body)
-    assert sent["endsAt"] == sent["startsAt"]
+    # After the clock is set back, an end before the start would make Alertmanager reject the alert on every attempt.
+    assert json.loads(third)[0]["endsAt"] == raised["startsAt"]
 
 
 @pytest.mark.parametrize(

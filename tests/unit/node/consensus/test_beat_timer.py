@@ -49,7 +49,6 @@ async def test_a_due_beat_produces_a_valid_block_even_if_the_wall_clock_is_wrong
             assert not maker.has_work()
             await asyncio.wait_for(told.wait(), PATIENCE)
             made = await maker.build(height, Round(0, 0))
-            assert made is not None
             block, batch = made
             assert (block.timestamp_ms, batch.actions) == (1_000 + height * EVERY_MS, ())
 

@@ -175,19 +175,15 @@ async def test_deferred_actions_that_the_leader_ignores_are_committed(
     await busy.committed(actions)
 
 
-async def test_own_actions_are_saved_even_if_verification_fails_at_shutdown(
+async def test_a_clean_stop_saves_the_deferred_actions_or_only_its_own_if_verification_fails(
     busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await busy.defer_unproposed(monkeypatch)
+    actions, other = await busy.defer_unproposed(monkeypatch), busy.followers[1]
+    await busy.world.nodes[other.config.node_id].stop()
+    assert [saved.action for saved in other.mempool_persistence.file.load()] == actions
+
     node, own = busy.followers[0], registrations(1, prefix="own")[1]
     await node.gateway.submit(own)
     monkeypatch.setattr(node.verifier, "check", AsyncMock(side_effect=OSError("the disk is gone")))
     await busy.world.nodes[node.config.node_id].stop()
     assert [saved.action for saved in node.mempool_persistence.file.load()] == own
-
-
-async def test_a_clean_stop_saves_the_deferred_actions(busy: BusyWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    actions = await busy.defer_unproposed(monkeypatch)
-    node = busy.followers[0]
-    await busy.world.nodes[node.config.node_id].stop()
-    assert [saved.action for saved in node.mempool_persistence.file.load()] == actions

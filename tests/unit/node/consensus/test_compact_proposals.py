@@ -32,10 +32,12 @@ from agentworld_node.sync.peer_requests import PeerRequester
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD
-from tests.unit.node.consensus.test_validator import ScriptedValidator, refused
+from tests.unit.node.consensus.test_validator import ScriptedValidator, refused, world
 from tests.unit.node.material import PARAMETERS, Material, agent, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
 from tests.waiting import eventually
+
+__all__ = ["world"]
 
 OFFERS = topic("aurora", "consensus.offer")
 NAMES = ("me", "pa", "pb", "stranger")
@@ -210,14 +212,6 @@ class TestExchange:
         it.exchange.receive_offer("pa", decode(ProposalOffer, encode(offer)))
         await eventually(lambda: it.whole)
         assert (it.whole, it.asked) == ([("pb", DATA)], ["pa", "pb"] if serves_content else ["pb"])
-
-
-@pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
-    async with memory_world(Material(tmp_path), start=False) as made:
-        await made.start("v0", "v1", "v2")
-        await eventually(made.leader, what="a leader")
-        yield made
 
 
 class TestOffersToNodes:

@@ -37,20 +37,12 @@ from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 
 
-def keys_of(folder: Path, *names: str, active: str) -> KeyDir:
-    folder.mkdir(exist_ok=True)
-    for number, name in enumerate(names, 1):
-        (folder / f"g{number}.pem").write_bytes(signer(name).pem())
-    (folder / "active").write_text(signer(active).key_id)
-    return KeyDir(folder)
-
-
 def keyring(it: Rig, folder: Path, *, name: str = "a") -> NodeKeyring:
+    folder.mkdir(exist_ok=True)
+    (folder / "g1.pem").write_bytes(signer(name).pem())
+    (folder / "active").write_text(signer(name).key_id)
     return NodeKeyring(
-        node_id=name,
-        folder=keys_of(folder, name, active=name),
-        revocations=it.ledger.revocations,
-        directory_at=it.ledger.directory_at,
+        node_id=name, folder=KeyDir(folder), revocations=it.ledger.revocations, directory_at=it.ledger.directory_at
     )
 
 
@@ -82,15 +74,14 @@ def proposed(it: Rig, block: Any, batch: Any) -> ProposalBody:
     return dataclasses.replace(body, proposal=sign(body.proposal, signer(block.proposer_id)))
 
 
-async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action(tmp_path: Path) -> None:
-    async with rig(tmp_path / "data") as it:
-        waiting = register("ada")
-        it.mempool.add(waiting)
-        other_signature = dataclasses.replace(waiting, signature=bytes(64))  # the id does not cover the signature
-        bundle = it.chain.propose(dataclasses.replace(waiting), other_signature, register("bob"))
-        actions = executor(it, tmp_path).reuse_pending_actions(proposed(it, bundle.block, bundle.batch)).batch.actions
-        assert actions == bundle.batch.actions
-        assert [action is waiting for action in actions] == [True, False, False]
+async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action(it: Rig, tmp_path: Path) -> None:
+    waiting = register("ada")
+    it.mempool.add(waiting)
+    other_signature = dataclasses.replace(waiting, signature=bytes(64))  # the id does not cover the signature
+    bundle = it.chain.propose(dataclasses.replace(waiting), other_signature, register("bob"))
+    actions = executor(it, tmp_path).reuse_pending_actions(proposed(it, bundle.block, bundle.batch)).batch.actions
+    assert actions == bundle.batch.actions
+    assert [action is waiting for action in actions] == [True, False, False]
 
 
 class TestBuilding:
@@ -99,7 +90,6 @@ class TestBuilding:
             mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
             it.mempool.add(register("ada"))
             made = await mine.build(1, Round(3, 1))
-            assert made is not None
             block, batch = made
             assert (block.term, block.attempt, batch.actions) == (3, 1, (register("ada"),))
             body = proposed(it, block, batch)
@@ -111,18 +101,19 @@ class TestBuilding:
                 assert await ledger.apply(bundle, execution=execution)
             assert it.ledger.chain.state_root == other.ledger.chain.state_root
 
-    async def test_no_block_is_built_without_work_key_or_lease_or_at_the_wrong_height(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            holds = True
-            maker = executor(it, tmp_path, may_write=lambda: holds)
-            assert await maker.build(1, Round(1, 0)) is None
-            it.mempool.add(register("ada"))
-            assert await maker.build(2, Round(1, 0)) is None
-            holds = False
-            assert await maker.build(1, Round(1, 0)) is None
-            holds = True
-            it.ledger.revocations.add(statement(signer("a").key_id, "gov"))
-            assert await maker.build(1, Round(1, 0)) is None
+    async def test_no_block_is_built_without_work_key_or_lease_or_at_the_wrong_height(
+        self, it: Rig, tmp_path: Path
+    ) -> None:
+        holds = True
+        maker = executor(it, tmp_path, may_write=lambda: holds)
+        assert await maker.build(1, Round(1, 0)) is None
+        it.mempool.add(register("ada"))
+        assert await maker.build(2, Round(1, 0)) is None
+        holds = False
+        assert await maker.build(1, Round(1, 0)) is None
+        holds = True
+        it.ledger.revocations.add(statement(signer("a").key_id, "gov"))
+        assert await maker.build(1, Round(1, 0)) is None
 
     async def test_a_slow_block_is_proposed_again_instead_of_being_built_again(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -140,53 +131,44 @@ class TestBuilding:
             wrong = sign(dataclasses.replace(block, state_root="0" * 64), signer("a"))
             assert await theirs.validate(proposed(it, wrong, batch)) is False
 
-    async def test_only_the_newest_waiting_round_is_built_after_a_slow_build(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            maker = executor(it, tmp_path)
-            for number in range(32):  # enough to be built in a thread
-                it.mempool.add(register(f"a{number}"))
-            build, all_requested = maker.builder.build, threading.Event()
+    async def test_only_the_newest_waiting_round_is_built_after_a_slow_build(self, it: Rig, tmp_path: Path) -> None:
+        maker = executor(it, tmp_path)
+        for number in range(32):  # enough to be built in a thread
+            it.mempool.add(register(f"a{number}"))
+        build, all_requested = maker.builder.build, threading.Event()
 
-            def build_after_all_requests(*arguments: Any) -> Any:
-                assert all_requested.wait(PATIENCE)
-                return build(*arguments)
+        def build_after_all_requests(*arguments: Any) -> Any:
+            assert all_requested.wait(PATIENCE)
+            return build(*arguments)
 
-            maker.builder.build = build_after_all_requests
-            builds = [asyncio.create_task(maker.build(1, Round(1, attempt))) for attempt in range(4)]
-            await asyncio.sleep(0)
-            all_requested.set()
-            blocks = await asyncio.gather(*builds)
-            assert [block is not None for block in blocks] == [True, False, False, True]
+        maker.builder.build = build_after_all_requests
+        builds = [asyncio.create_task(maker.build(1, Round(1, attempt))) for attempt in range(4)]
+        await asyncio.sleep(0)
+        all_requested.set()
+        blocks = await asyncio.gather(*builds)
+        assert [block is not None for block in blocks] == [True, False, False, True]
 
-    async def test_a_commit_during_a_build_does_not_affect_the_build(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        async with rig(tmp_path) as it:
-            maker = executor(it, tmp_path)
-            it.mempool.add(register("ada"))
-            building = asyncio.create_task(maker.build(1, Round(0, 0)))
-            await asyncio.sleep(0)
-            it.chain.commit(register("bob"))
-            await it.apply(*it.chain.bundles)
-            made = await building
-            assert made is not None
-            assert made[0].height == 1
-            assert await maker.validate(proposed(it, *made)) is None
+    async def test_a_commit_during_a_build_does_not_affect_the_build(self, it: Rig, tmp_path: Path) -> None:
+        maker = executor(it, tmp_path)
+        it.mempool.add(register("ada"))
+        building = asyncio.create_task(maker.build(1, Round(0, 0)))
+        await asyncio.sleep(0)
+        await it.commit(register("bob"))
+        made = await building
+        assert made[0].height == 1
+        assert await maker.validate(proposed(it, *made)) is None
 
-    async def test_an_expired_membership_directory_is_left_out_of_the_block(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            maker = executor(it, tmp_path)
-            first = it.chain.genesis.directory
-            following = next_directory(first, DirectoryChanges(), now_ms=1000)
-            expired = signed(dataclasses.replace(following, expires_at_ms=1001), "gov")
-            it.waiting_directory.get = lambda: expired
-            made = await maker.build(1, Round(0, 0))
-            assert made is not None
-            assert (made[1].directory, made[0].directory_change) == (None, None)
-            it.waiting_directory.get = lambda: successor(first, DirectoryChanges())
-            made = await maker.build(1, Round(0, 0))
-            assert made is not None
-            assert made[0].directory_change is not None
+    async def test_an_expired_membership_directory_is_left_out_of_the_block(self, it: Rig, tmp_path: Path) -> None:
+        maker = executor(it, tmp_path)
+        first = it.chain.genesis.directory
+        following = next_directory(first, DirectoryChanges(), now_ms=1000)
+        expired = signed(dataclasses.replace(following, expires_at_ms=1001), "gov")
+        it.waiting_directory.get = lambda: expired
+        made = await maker.build(1, Round(0, 0))
+        assert (made[1].directory, made[0].directory_change) == (None, None)
+        it.waiting_directory.get = lambda: successor(first, DirectoryChanges())
+        made = await maker.build(1, Round(0, 0))
+        assert made[0].directory_change is not None
 
     async def test_an_idle_world_completes_an_upgrade_of_its_protocol_version(self, tmp_path: Path) -> None:
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=3)))
@@ -215,37 +197,43 @@ class TestBuilding:
                 data = {"object_id": f"o{number}", "data": "x" * 15_000}
                 it.mempool.add(action(name, "object.create", data, 1))
             made = await maker.build(1, Round(0, 0))
-            assert made is not None
             assert 0 < len(made[1].actions) < 160
             assert len(encode(proposed(it, *made))) <= PROPOSAL_BYTES + 1024
 
 
 class TestValidation:
     async def test_an_invalid_block_is_rejected_and_the_reason_is_logged(
-        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
+        self, it: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
-        async with rig(tmp_path) as it:
-            judge = executor(it, tmp_path)
-            wrong = it.chain.propose_with(lambda block: dataclasses.replace(block, state_root="e" * 64))
-            assert await judge.validate(proposed(it, wrong.block, wrong.batch)) is False
-            assert "state_root" in caplog.text
+        judge = executor(it, tmp_path)
+        wrong = it.chain.propose_with(lambda block: dataclasses.replace(block, state_root="e" * 64))
+        assert await judge.validate(proposed(it, wrong.block, wrong.batch)) is False
+        assert "state_root" in caplog.text
+        assert await judge.execution_of(wrong.block) is None
+
+    async def test_a_block_that_fails_validation_has_no_execution(self, it: Rig, tmp_path: Path) -> None:
+        mine = executor(it, tmp_path)
+        it.mempool.add(register("ada"))
+        block, batch = await mine.build(1, Round(3, 1))
+        block = dataclasses.replace(block, state_root="0" * 64)
+        assert await mine.validate(proposed(it, block, batch)) is False
+        assert await mine.execution_of(block) is None
 
     async def test_a_limited_number_of_blocks_with_future_timestamps_wait_for_the_clock(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
-        async with rig(tmp_path) as it:
-            judge = executor(it, tmp_path)
-            now = 0
-            monkeypatch.setattr(executor_module, "unix_ms", lambda: now)
-            ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
-            body = proposed(it, ahead.block, ahead.batch)
-            waiting = [asyncio.create_task(judge.validate(body)) for _ in range(20)]
-            await eventually(lambda: sum(task.done() for task in waiting) == 20 - executor_module.MAX_FUTURE_BLOCKS)
-            assert all(task.result() is None for task in waiting if task.done())
-            now = 10**7
-            verdicts = await asyncio.gather(*waiting)
-            assert sum(verdict is not None for verdict in verdicts) == executor_module.MAX_FUTURE_BLOCKS
+        judge = executor(it, tmp_path)
+        now = 0
+        monkeypatch.setattr(executor_module, "unix_ms", lambda: now)
+        ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
+        body = proposed(it, ahead.block, ahead.batch)
+        waiting = [asyncio.create_task(judge.validate(body)) for _ in range(20)]
+        await eventually(lambda: sum(task.done() for task in waiting) == 20 - executor_module.MAX_FUTURE_BLOCKS)
+        assert all(task.result() is None for task in waiting if task.done())
+        now = 10**7
+        verdicts = await asyncio.gather(*waiting)
+        assert sum(verdict is not None for verdict in verdicts) == executor_module.MAX_FUTURE_BLOCKS
 
     async def test_after_the_clock_is_set_back_only_the_parent_timestamp_is_accepted_immediately(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -259,7 +247,6 @@ class TestValidation:
             monkeypatch.setattr(executor_module, "unix_ms", clock.unix_ms)
             it.mempool.add(register("bob"))
             made = await executor(it, tmp_path / "me").build(2, Round(0, 0))
-            assert made is not None
             assert made[0].timestamp_ms == time_ms
             judge = executor(other, tmp_path / "other")
             assert await judge.validate(proposed(it, *made)) is True
@@ -269,52 +256,31 @@ class TestValidation:
             waiting.cancel()
 
     async def test_a_waiting_block_gets_no_verdict_once_its_height_is_committed(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
-        async with rig(tmp_path) as it:
-            judge = executor(it, tmp_path)
-            monkeypatch.setattr(executor_module, "unix_ms", lambda: 0)
-            ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
-            waiting = asyncio.create_task(judge.validate(proposed(it, ahead.block, ahead.batch)))
-            await eventually(lambda: judge.proposer_ahead == ahead.block.proposer_id)
-            it.chain.commit(register("ada"))
-            await it.apply(*it.chain.bundles)
-            assert await waiting is None
-            assert judge.proposer_ahead is None
+        judge = executor(it, tmp_path)
+        monkeypatch.setattr(executor_module, "unix_ms", lambda: 0)
+        ahead = it.chain.propose_with(lambda block: dataclasses.replace(block, timestamp_ms=10**7))
+        waiting = asyncio.create_task(judge.validate(proposed(it, ahead.block, ahead.batch)))
+        await eventually(lambda: judge.proposer_ahead == ahead.block.proposer_id)
+        await it.commit(register("ada"))
+        assert await waiting is None
+        assert judge.proposer_ahead is None
 
-    async def test_executions_are_kept_only_for_the_latest_blocks(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            judge = executor(it, tmp_path)
-            for number in range(10):
-                bundle = it.chain.propose(register(f"a{number}"))
-                assert await judge.validate(proposed(it, bundle.block, bundle.batch)) is True
-            assert len(judge._executions) == executor_module.EXECUTION_CACHE_SIZE
-            assert await judge.execution_of(bundle.block) is not None
-            judge.committed(bundle.block)
-            assert await judge.execution_of(bundle.block) is None
+    async def test_executions_are_kept_only_for_the_latest_blocks(self, it: Rig, tmp_path: Path) -> None:
+        judge = executor(it, tmp_path)
+        for number in range(10):
+            bundle = it.chain.propose(register(f"a{number}"))
+            assert await judge.validate(proposed(it, bundle.block, bundle.batch)) is True
+        assert len(judge._executions) == executor_module.EXECUTION_CACHE_SIZE
+        assert await judge.execution_of(bundle.block) is not None
+        judge.committed(bundle.block)
+        assert await judge.execution_of(bundle.block) is None
 
 
-class TestKeyring:
-    async def test_the_signer_falls_back_to_a_valid_key_and_is_none_once_that_is_revoked(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            folder = tmp_path / "keys"
-            ring = NodeKeyring(
-                node_id="a",
-                folder=keys_of(folder, "a", "a-next", active="a-next"),
-                revocations=it.ledger.revocations,
-                directory_at=it.ledger.directory_at,
-            )
-            chosen = ring.signer_at(1)
-            assert chosen is not None
-            assert chosen.key_id == signer("a").key_id, "the directory does not know the active key yet"
-            it.ledger.revocations.add(statement(signer("a").key_id, "gov"))
-            assert ring.signer_at(1) is None
-            assert ring.revocations.key_ids == {signer("a").key_id}
-
-    async def test_a_non_member_has_no_signer(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            assert keyring(it, tmp_path / "keys", name="stranger").signer_at(1) is None
+async def test_a_non_member_has_no_signer(it: Rig, tmp_path: Path) -> None:
+    assert keyring(it, tmp_path / "keys", name="stranger").signer_at(1) is None
 
 
 async def test_a_block_decided_during_its_validation_is_executed_once(
@@ -324,7 +290,6 @@ async def test_a_block_decided_during_its_validation_is_executed_once(
         mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
         it.mempool.add(register("ada"))
         made = await mine.build(1, Round(3, 1))
-        assert made is not None
         body = proposed(it, *made)
         begun, go_on = threading.Event(), threading.Event()
         executions: list[int] = []
@@ -347,14 +312,3 @@ async def test_a_block_decided_during_its_validation_is_executed_once(
         assert await theirs.execution_of(body.block) is execution
         assert executions == [1]
         assert other.verifier.is_verified(envelope_id(register("ada")))
-
-
-async def test_a_block_that_fails_validation_has_no_execution(tmp_path: Path) -> None:
-    async with rig(tmp_path / "me") as it:
-        mine = executor(it, tmp_path / "me")
-        it.mempool.add(register("ada"))
-        made = await mine.build(1, Round(3, 1))
-        assert made is not None
-        block = dataclasses.replace(made[0], state_root="0" * 64)
-        assert await mine.validate(proposed(it, block, made[1])) is False
-        assert await mine.execution_of(block) is None

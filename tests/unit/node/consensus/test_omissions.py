@@ -155,37 +155,29 @@ async def publish_notice(world: MemoryWorld, author_id: str, omission: Omission)
     await eventually(lambda: heard)
 
 
-async def test_the_notice_of_one_proposer_does_not_drop_an_action(tmp_path: Path) -> None:
-    async with costly_world(tmp_path) as (world, ada, _):
-        gateway, action = world.nodes["g0"].node, ada.act("job.run", {})
-        # The action is only on this node, so that no block includes it.
-        gateway.mempool.add(action, now_ms=monotonic_ms(), accepted_at_ms=unix_ms())
+async def test_only_a_well_formed_notice_of_the_proposer_about_a_beat_counts(tmp_path: Path) -> None:
+    async with costly_world(tmp_path, beat_ms=3_600_000) as (world, ada, _):
+        gateway, action, omission = world.nodes["g0"].node, ada.act("job.run", {}), Omission(None, "clock", True)
         proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
+        other_id = next(name for name in world.material.validators if name != proposer_id)
+
+        # One proposer cannot drop an action. It is only on this node, so that no block includes it.
+        gateway.mempool.add(action, now_ms=monotonic_ms(), accepted_at_ms=unix_ms())
         await publish_notice(world, proposer_id, Omission(action.action_id, None, True))
-        assert action.action_id in gateway.mempool
-        assert (gateway.omissions.action_problem, gateway.executor.beat.is_postponed) == ("", False)
+        assert (action.action_id in gateway.mempool, gateway.omissions.action_problem) == (True, "")
         assert refused(world.nodes["g0"], "omissions") == {"invalid_field": 1}
 
-
-async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignored(tmp_path: Path) -> None:
-    async with costly_world(tmp_path, beat_ms=3_600_000) as (world, _, _):
-        gateway, omission = world.nodes["g0"].node, Omission(None, "clock", True)
-        proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
-        await publish_notice(world, next(name for name in world.material.validators if name != proposer_id), omission)
+        await publish_notice(world, other_id, omission)
         assert not gateway.executor.beat.is_postponed
         await publish_notice(world, proposer_id, omission)
         assert f"in module clock on validator {proposer_id}" in gateway.omissions.beat_problem
 
-
-async def test_a_malformed_dispute_and_a_notice_from_a_gateway_are_refused(tmp_path: Path) -> None:
-    async with costly_world(tmp_path) as (world, _, _):
-        sender, receiver = world.material.validators[:2]
-        name, metrics = topic(WORLD, "consensus.disputes"), world.nodes[receiver].node.metrics
-        before = metrics.total("agentworld_messages_refused_total")
-        await world.nodes[sender].network.publish(name, b"malformed")
-        await world.nodes["g0"].network.publish(name, encode(DisputeNotice((Dispute((), 1, ()),))))
-        await eventually(lambda: metrics.total("agentworld_messages_refused_total") >= before + 2)
-        assert world.nodes[receiver].node.executor.disputes.is_idle
+        name, receiver = topic(WORLD, "consensus.disputes"), world.nodes[proposer_id].node
+        before = receiver.metrics.total("agentworld_messages_refused_total")
+        await world.nodes[other_id].network.publish(name, b"malformed")
+        await gateway.network.publish(name, encode(DisputeNotice((Dispute((), 1, ()),))))
+        await eventually(lambda: receiver.metrics.total("agentworld_messages_refused_total") >= before + 2)
+        assert receiver.executor.disputes.is_idle
 
 
 async def test_a_failing_beat_is_postponed_until_it_works_again(tmp_path: Path) -> None:

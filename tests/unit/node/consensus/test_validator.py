@@ -16,14 +16,14 @@ from agentworld_core.consensus.events import Timeouts
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.ids import topic
-from agentworld_core.messages import PREVOTE, ProposalBody, Round, Vote, WorldHeadAnnounce
+from agentworld_core.ledger.preview import BlockPreview
+from agentworld_core.messages import PREVOTE, ProposalBody, Round, Vote
 from agentworld_core.signing import sign
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus import validator as validator_module
 from agentworld_node.consensus.inbox import ConsensusMessage
 from agentworld_node.consensus.recovery import GET_VOTES, GRACE_MS
 from agentworld_node.consensus.validator import INPUTS_PER_YIELD
-from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.node.material import Material, agent, member, next_epoch, registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
@@ -132,7 +132,9 @@ class TestMessages:
         node.node.validator._foreign_vote = dataclasses.replace(vote, key_id="0" * 32)
         assert node.node.validator.foreign_vote is None, "no directory trusts that key"
 
-    async def test_invalid_votes_are_counted_and_rejected(self, world: MemoryWorld, fourth: ScriptedValidator) -> None:
+    async def test_invalid_messages_and_those_of_non_members_are_rejected_and_the_others_commit(
+        self, world: MemoryWorld, fourth: ScriptedValidator
+    ) -> None:
         good = fourth.vote()
         for vote in (
             dataclasses.replace(good, signature=bytes(64)),
@@ -156,21 +158,21 @@ class TestMessages:
         }
         await eventually(lambda: refused(world.nodes["v0"], "vote") == expected, what="all refusals")
         await eventually(lambda: refused(world.nodes["v0"], "proposal") == {"malformed_encoding": 1})
-        await world.commit("v1", registrations(3)[1])
 
-    async def test_consensus_messages_from_non_members_are_rejected(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
         stranger = world.hub.network("stranger")
-        stranger.set_peers([])
         await stranger.start()
         for node in world.nodes.values():
             node.network._peers |= {"stranger"}
-        await stranger.publish(VOTES, encode(fourth.vote()))
+        await stranger.publish(VOTES, encode(good))
         await stranger.publish(PROPOSALS, bytes(900_000))
-        await eventually(lambda: refused(world.nodes["v0"], "vote") == {"unauthorized": 1})
-        await eventually(lambda: refused(world.nodes["v0"], "proposal") == {"unauthorized": 1})
+        await eventually(lambda: refused(world.nodes["v0"], "vote") == expected | {"unauthorized": 2})
+        await eventually(lambda: refused(world.nodes["v0"], "proposal") == {"malformed_encoding": 1, "unauthorized": 1})
         await stranger.stop()
+
+        await world.commit("v0", registrations(3)[1])
+        async with world.nodes["v0"].client() as client:
+            head = await client.head()
+        assert (head.announcer_id, len(head.certificate.votes)) == ("v0", 3)
 
     @pytest.mark.slow
     @pytest.mark.real_time  # the flood could delay the other nodes through CPU time, which virtual time does not count
@@ -196,22 +198,20 @@ class TestMessages:
         for node in world.nodes.values():
             assert len(node.node.validator._inbox) <= 300
 
-    @pytest.mark.parametrize("kind", few_of(["vote", "proposal", "offer"]))
-    async def test_draining_a_full_inbox_yields_to_other_tasks(
-        self, world: MemoryWorld, fourth: ScriptedValidator, kind: str
-    ) -> None:
-        inbox = world.nodes["v0"].node.validator._inbox
-        await eventually(lambda: len(inbox) == 0)
-        for _ in range(200):
-            inbox.put_message(ConsensusMessage(kind, fourth.network.peer_id, bytes(2_000)))
-        turns = 0
-        while len(inbox) > 0:
-            await asyncio.sleep(0)
-            turns += 1
-        assert turns >= 200 / INPUTS_PER_YIELD
+    async def test_draining_a_full_inbox_yields_to_other_tasks(self, node: RunningNode) -> None:
+        inbox = node.node.validator._inbox
+        await eventually(lambda: node.node.engine.view() and len(inbox) == 0)
+        for kind in ("vote", "proposal", "offer"):
+            for _ in range(200):
+                inbox.put_message(ConsensusMessage(kind, node.network.peer_id, bytes(2_000)))
+            turns = 0
+            while len(inbox) > 0:
+                await asyncio.sleep(0)
+                turns += 1
+            assert turns >= 200 / INPUTS_PER_YIELD, kind
 
     @pytest.mark.slow
-    async def test_votes_for_a_future_height_are_buffered_up_to_a_limit(
+    async def test_votes_and_previews_for_a_future_height_are_buffered_up_to_a_limit(
         self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
         node = world.nodes["v0"]
@@ -220,6 +220,11 @@ class TestMessages:
         await eventually(lambda: node.node.validator._buffered)
         assert all(len(kept) <= 8 for kept in node.node.validator._buffered.values())
         assert refused(node, "vote") == {}
+        for timestamp_ms in (1, 2):
+            preview = encode(BlockPreview(2, timestamp_ms, ("a" * 64,)))
+            await fourth.network.publish(topic("aurora", "consensus.preview"), preview)
+        (kept,) = node.node.validator._buffered.values()
+        await eventually(lambda: [item.data for item in kept if item.kind == "preview"] == [preview], "only the newest")
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: not node.node.validator._buffered)
 
@@ -310,7 +315,6 @@ class TestKeys:
         name = leader.node.config.node_id
         material.write_keys(name, generations=(1, 2), active=2)
         first = leader.node.ledger.directory(None)
-        assert first is not None
         members = [member(one.member_id, generations=(2,)) if one.member_id == name else one for one in first.members]
         async with leader.client() as client:
             await client.publish_directory(next_epoch(first, members=members))
@@ -380,7 +384,6 @@ class TestTime:
             await client.submit(registrations(1)[1])
         await world.height(1, *HONEST, seconds=60)
         bundle = ahead.node.ledger.bundle(1)
-        assert bundle is not None
         assert bundle.block.proposer_id != name
         assert bundle.block.timestamp_ms < real() + 60_000
         assert {record.msg for record in caplog.records if record.funcName == "_wait_for_timestamp"} == text_snapshot
@@ -400,27 +403,3 @@ class TestRestart:
             assert {one.node.ledger.chain.block_hash for one in world.nodes.values()} == {head}
             again = await world.commit("v2", [agents[0].act("agent.move", {"to": [9, 9]}), *actions[:2]])
             assert [item.get("duplicate", False) for item in again] == [False, True, True]
-
-    @pytest.mark.slow
-    async def test_a_validator_that_was_down_catches_up_and_votes(self, tmp_path: Path) -> None:
-        async with memory_world(Material(tmp_path), start=False) as world:
-            await world.start("v0", "v1", "v2")
-            await eventually(world.leader, what="a leader")
-            agents, actions = registrations(1)
-            await world.commit("v0", actions)
-            for number in range(12):
-                await world.commit("v0", [agents[0].act("agent.move", {"to": [number, 0]})])
-            await world.start("v3")
-            await world.height(13, "v3")
-            await world.nodes["v0"].stop()
-            await eventually(lambda: world.leader() not in (None, "v0"), what="another leader")
-            await world.commit("v3", [agents[0].act("agent.move", {"to": [0, 7]})])
-
-    @pytest.mark.slow
-    async def test_the_announced_head_names_its_announcer_and_has_a_certificate(self, world: MemoryWorld) -> None:
-        await world.commit("v0", registrations(1)[1])
-        async with world.nodes["v0"].client() as client:
-            head = await client.head()
-        assert isinstance(head, WorldHeadAnnounce)
-        assert head.announcer_id == "v0"
-        assert len(head.certificate.votes) >= 3

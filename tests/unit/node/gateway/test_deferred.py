@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
@@ -20,7 +17,8 @@ from agentworld_node.gateway import gossip_admission
 from agentworld_node.gateway.client_admission import Accepted
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck
-from tests.unit.node.rig import Rig, rig
+from tests.unit.node.material import forged
+from tests.unit.node.rig import Rig
 from tests.waiting import eventually
 
 AGENTS = [f"a{number}" for number in range(BUSY_ACTIONS)]
@@ -28,10 +26,6 @@ AGENTS = [f"a{number}" for number in range(BUSY_ACTIONS)]
 
 def move(name: str, nonce: int = 1, *, x: int = 1) -> ActionEnvelope:
     return action(name, "agent.move", {"to": [x, 1]}, nonce)
-
-
-def forged(genuine: ActionEnvelope) -> ActionEnvelope:
-    return dataclasses.replace(genuine, signature=bytes(64))
 
 
 class Follower:
@@ -42,10 +36,6 @@ class Follower:
         self.gateway = it.gateway()
         it.validator.is_follower = True
 
-    async def commit(self, *actions: ActionEnvelope) -> None:
-        self.it.chain.commit(*actions)
-        await self.it.apply(self.it.chain.bundles[-1])
-
     async def hear(self, *actions: ActionEnvelope, peer_id: str = "peer-x") -> None:
         await self.gateway.gossip._process_gossip([(peer_id, encode(Actions(actions)))])
 
@@ -55,21 +45,20 @@ class Follower:
 
 
 @pytest.fixture
-async def follower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Follower]:
+async def follower(it: Rig, monkeypatch: pytest.MonkeyPatch) -> Follower:
     monkeypatch.setattr(deferred_module, "STALL_MS", 600_000)
     monkeypatch.setattr(deferred_module, "MAX_AGE_MS", 600_000)
     monkeypatch.setattr(gossip_admission, "DEFERRED_POLL_SECONDS", 0.01)
-    async with rig(tmp_path) as it:
-        made = Follower(it)
-        await made.commit(*map(register, AGENTS))
-        yield made
+    made = Follower(it)
+    await it.commit(*map(register, AGENTS))
+    return made
 
 
 async def test_actions_committed_while_deferred_are_never_verified(follower: Follower) -> None:
     check, moves = HeldCheck(follower.it), [move(name) for name in AGENTS]
     await follower.hear(*moves)
     assert len(follower.it.deferred) == len(moves)
-    await follower.commit(*moves)
+    await follower.it.commit(*moves)
     await follower.hear(*moves)  # a late copy
     assert (len(follower.it.deferred), follower.pooled, check.turns) == (0, [], [])
 
@@ -84,10 +73,10 @@ async def test_deferred_actions_enter_the_mempool_in_order(
     await follower.hear(*waiting[3:], peer_id="peer-y")
     assert follower.pooled == []
     if cause == "small block":
-        await follower.commit(move("a2"))
+        await follower.it.commit(move("a2"))
     elif cause == "no block":
         monkeypatch.setattr(deferred_module, "STALL_MS", STALL_MS)
-        await follower.commit(*map(move, AGENTS))
+        await follower.it.commit(*map(move, AGENTS))
     elif cause == "old action":
         monkeypatch.setattr(deferred_module, "MAX_AGE_MS", MAX_AGE_MS)
     else:
@@ -163,7 +152,7 @@ async def test_an_unrelated_request_leaves_the_actions_deferred(follower: Follow
 async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed(follower: Follower) -> None:
     loser, failing = move("a0", x=2), move("a1", 2)
     await follower.hear(loser, failing)
-    await follower.commit(*map(move, AGENTS))
+    await follower.it.commit(*map(move, AGENTS))
     follower.gateway.set_aside(failing.action_id, SetAside(Omission(failing.action_id, None, True), "a"))
     with pytest.raises(NonceUsed):
         await follower.gateway.receipt(loser.action_id)
@@ -175,7 +164,7 @@ async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed
 async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(follower: Follower) -> None:
     """The action may be in one of the missing blocks. A client that got ``nonce_used`` would act twice."""
     old = move("a0", x=2)
-    await follower.commit(*map(move, AGENTS))
+    await follower.it.commit(*map(move, AGENTS))
     follower.it.ledger.retention.first = 2
     await follower.hear(old)
     with pytest.raises(NotFound):

@@ -80,15 +80,14 @@ async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_u
         assert [action.actor_id for action in next_batch(validator)].count("eve") == flood_turns
 
 
-async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(tmp_path: Path) -> None:
-    async with rig(tmp_path) as it:
-        it.mempool.batch_limits = BatchLimits(max_actions=8)
-        it.gateway()
-        peer = await it.peer("peer-a")
-        await send(peer, *FLOOD[:20])
-        await send(peer, LIGHT)
-        await eventually(lambda: len(it.mempool) == 21)
-        assert LIGHT in next_batch(it)[:2]
+async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(it: Rig) -> None:
+    it.mempool.batch_limits = BatchLimits(max_actions=8)
+    it.gateway()
+    peer = await it.peer("peer-a")
+    await send(peer, *FLOOD[:20])
+    await send(peer, LIGHT)
+    await eventually(lambda: len(it.mempool) == 21)
+    assert LIGHT in next_batch(it)[:2]
 
 
 async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path: Path) -> None:
@@ -99,41 +98,38 @@ async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path: P
         assert LIGHT not in next_batch(validator)
 
 
-async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(tmp_path: Path) -> None:
-    async with rig(tmp_path) as it:
-        it.gateway()
-        peer = await it.peer("peer-broken")
-        await peer.publish(ORIGINS, b"garbage")
-        await eventually(lambda: it.refused("action") == {"malformed_encoding": 1})
-        await send(peer, LIGHT)
-        await eventually(lambda: it.refused("action").get("busy") == 1)
+async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(it: Rig) -> None:
+    it.gateway()
+    peer = await it.peer("peer-broken")
+    await peer.publish(ORIGINS, b"garbage")
+    await eventually(lambda: it.refused("action") == {"malformed_encoding": 1})
+    await send(peer, LIGHT)
+    await eventually(lambda: it.refused("action").get("busy") == 1)
 
 
-async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_goes_first(tmp_path: Path) -> None:
-    async with rig(tmp_path) as it:
-        it.mempool.limits = MempoolLimits(max_actions=4)
-        role = it.gateway()
-        await role.submit(FLOOD[:5], source=FLOODER)
-        helper = register("helper", key="gov")
-        results = await role.submit([LIGHT, helper], source=FLOODER)
-        assert [isinstance(result, Accepted) for result in results] == [False, True]
-        assert next_batch(it) == (helper, *FLOOD[:4])
+async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_goes_first(it: Rig) -> None:
+    it.mempool.limits = MempoolLimits(max_actions=4)
+    role = it.gateway()
+    await role.submit(FLOOD[:5], source=FLOODER)
+    helper = register("helper", key="gov")
+    results = await role.submit([LIGHT, helper], source=FLOODER)
+    assert [isinstance(result, Accepted) for result in results] == [False, True]
+    assert next_batch(it) == (helper, *FLOOD[:4])
 
 
 @pytest.mark.parametrize("source", [OTHER, FLOODER])
 async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+    it: Rig, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
     monkeypatch.setattr(repeats, "PROBE_ACTIONS", 12)
-    async with rig(tmp_path) as it:
-        role = it.gateway()
-        await role.submit(FLOOD, source=FLOODER)
-        await role.submit([LIGHT], source=source)
-        await eventually(lambda: LIGHT.action_id in role._own_actions._sent())
-        sent, rounds = role._own_actions._sent(), role._own_actions._repeats
-        assert rounds.select(sent) == []
-        assert [entry.action for entry in rounds.select(sent)] == [FLOOD[0], LIGHT, *FLOOD[1:11]]
+    role = it.gateway()
+    await role.submit(FLOOD, source=FLOODER)
+    await role.submit([LIGHT], source=source)
+    await eventually(lambda: LIGHT.action_id in role._own_actions._sent())
+    sent, rounds = role._own_actions._sent(), role._own_actions._repeats
+    assert rounds.select(sent) == []
+    assert [entry.action for entry in rounds.select(sent)] == [FLOOD[0], LIGHT, *FLOOD[1:11]]
 
 
 async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 import threading
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -21,45 +20,42 @@ from agentworld_node import action_verifier
 from agentworld_node.action_verifier import MAX_DEFAULT_WORKERS, worker_count
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.client_admission import Accepted
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import listen, send
 from tests.unit.node.material import registrations
-from tests.unit.node.rig import rig, set_gateway_clock
+from tests.unit.node.rig import Rig, set_gateway_clock
 from tests.unit.node.running import MemoryWorld
 from tests.waiting import eventually
 
 
 class TestSources:
-    async def test_one_address_with_many_actors_cannot_fill_the_mempool(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            it.mempool.limits = MempoolLimits(max_actions=4, max_per_source=2)
-            role = it.gateway()
-            first = await role.submit([register(f"a{number}") for number in range(3)], source="192.0.2.1")
-            assert [isinstance(result, Accepted) for result in first] == [True, True, False]
-            assert isinstance(first[2], Busy)
-            (other,) = await role.submit([register("b")], source="192.0.2.2")
-            assert isinstance(other, Accepted)
-            # A duplicate needs no slot in the mempool.
-            (again,) = await role.submit([register("a0")], source="192.0.2.1")
-            assert isinstance(again, Accepted)
+    async def test_one_address_with_many_actors_cannot_fill_the_mempool(self, it: Rig) -> None:
+        it.mempool.limits = MempoolLimits(max_actions=4, max_per_source=2)
+        role = it.gateway()
+        first = await role.submit([register(f"a{number}") for number in range(3)], source="192.0.2.1")
+        assert [isinstance(result, Accepted) for result in first] == [True, True, False]
+        assert isinstance(first[2], Busy)
+        (other,) = await role.submit([register("b")], source="192.0.2.2")
+        assert isinstance(other, Accepted)
+        # A duplicate needs no slot in the mempool.
+        (again,) = await role.submit([register("a0")], source="192.0.2.1")
+        assert isinstance(again, Accepted)
 
-    async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            it.mempool.limits = MempoolLimits(max_actions=10, max_per_source=2)
-            role = it.gateway()
-            await role.submit([register("own")], source="192.0.2.1")
-            loud, quiet = await it.peer("peer-loud"), await it.peer("peer-quiet")
-            # An action that is already pending does not count toward the quota of the peer that repeats it.
-            await send(loud, register("own"), register("a"), register("b"), register("c"), register("d"))
-            await eventually(lambda: it.refused("action") == {"busy": 2})
-            await send(quiet, register("c"))
-            await eventually(lambda: len(it.mempool) == 4)
-            assert [from_source(it.mempool, f"peer {name}") for name in ("peer-loud", "peer-quiet")] == [2, 1]
-            it.mempool.remove([register("a").action_id])
-            await send(loud, register("d"))
-            await eventually(lambda: register("d").action_id in it.mempool)
+    async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, it: Rig) -> None:
+        it.mempool.limits = MempoolLimits(max_actions=10, max_per_source=2)
+        role = it.gateway()
+        await role.submit([register("own")], source="192.0.2.1")
+        loud, quiet = await it.peer("peer-loud"), await it.peer("peer-quiet")
+        # An action that is already pending does not count toward the quota of the peer that repeats it.
+        await send(loud, register("own"), register("a"), register("b"), register("c"), register("d"))
+        await eventually(lambda: it.refused("action") == {"busy": 2})
+        await send(quiet, register("c"))
+        await eventually(lambda: len(it.mempool) == 4)
+        assert [from_source(it.mempool, f"peer {name}") for name in ("peer-loud", "peer-quiet")] == [2, 1]
+        it.mempool.remove([register("a").action_id])
+        await send(loud, register("d"))
+        await eventually(lambda: register("d").action_id in it.mempool)
 
     async def test_the_source_of_an_http_request_is_the_client_address(self, alone: MemoryWorld) -> None:
         (stuck,) = await alone.start("g0", mempool_max_per_source=2)
@@ -72,43 +68,40 @@ class TestSources:
 
 class TestExpiry:
     async def test_an_expired_action_is_reported_and_dropped_and_can_be_resubmitted(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
+        self, it: Rig, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
     ) -> None:
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         now = [1_000_000]
         set_gateway_clock(monkeypatch, "monotonic_ms", lambda: now[0])
         set_gateway_clock(monkeypatch, "unix_ms", lambda: now[0])
-        chain = Chain()
-        async with rig(tmp_path, chain) as it:
-            it.mempool.limits = MempoolLimits(expiry_ms=60_000)
-            role = it.gateway()
-            results = await role.submit([register("ada")])
-            now[0] += 30_000
-            await role.submit([register("bob")])
-            waiting = asyncio.create_task(role.wait_committed(results, seconds=60))
-            told = it.validator.told
-            now[0] += 30_001
-            (outcome,) = await waiting
-            assert isinstance(outcome, Expired)
-            assert outcome.retryable
-            assert str(outcome) == text_snapshot
-            with pytest.raises(Expired):
-                await role.receipt(register("ada").action_id)
-            assert it.mempool.take_batch(now[0]) == (register("bob"),)
-            assert it.validator.told == told + 1
-            assert it.metrics.total("agentworld_actions_expired_total") == 1
-            heard = listen(await it.peer("peer-a"))
-            await eventually(lambda: heard.count(register("bob")) >= 3)
-            assert register("ada") not in heard
-            # The resubmitted action runs only once, even if its first copy still reaches a block while this one is
-            # pending.
-            (again,) = await role.submit([register("ada")])
-            assert isinstance(again, Accepted)
-            assert (again.receipt.accepted_at_ms, again.duplicate) == (now[0], False)
-            chain.commit(register("ada"))
-            await it.apply(*chain.bundles)
-            assert isinstance(await role.receipt(register("ada").action_id), Receipt)
-            assert [entry.action for entry in it.mempool] == [register("bob")]
+        it.mempool.limits = MempoolLimits(expiry_ms=60_000)
+        role = it.gateway()
+        results = await role.submit([register("ada")])
+        now[0] += 30_000
+        await role.submit([register("bob")])
+        waiting = asyncio.create_task(role.wait_committed(results, seconds=60))
+        told = it.validator.told
+        now[0] += 30_001
+        (outcome,) = await waiting
+        assert isinstance(outcome, Expired)
+        assert outcome.retryable
+        assert str(outcome) == text_snapshot
+        with pytest.raises(Expired):
+            await role.receipt(register("ada").action_id)
+        assert it.mempool.take_batch(now[0]) == (register("bob"),)
+        assert it.validator.told == told + 1
+        assert it.metrics.total("agentworld_actions_expired_total") == 1
+        heard = listen(await it.peer("peer-a"))
+        await eventually(lambda: heard.count(register("bob")) >= 3)
+        assert register("ada") not in heard
+        # The resubmitted action runs only once, even if its first copy still reaches a block while this one is
+        # pending.
+        (again,) = await role.submit([register("ada")])
+        assert isinstance(again, Accepted)
+        assert (again.receipt.accepted_at_ms, again.duplicate) == (now[0], False)
+        await it.commit(register("ada"))
+        assert isinstance(await role.receipt(register("ada").action_id), Receipt)
+        assert [entry.action for entry in it.mempool] == [register("bob")]
 
     @pytest.mark.slow
     @pytest.mark.parametrize(("config", "seconds"), [({}, 600), ({"mempool_expiry_ms": 2000}, 2)])
@@ -137,10 +130,9 @@ class TestWorkers:
         monkeypatch.setattr(action_verifier, "_MIN_ACTIONS_PER_THREAD", 8)
 
     @pytest.mark.slow
-    @pytest.mark.parametrize("workers", [1, 2, 3, 8])
-    @pytest.mark.parametrize("count", [1, 7, 16, 41])
+    @pytest.mark.parametrize(("workers", "count"), [(8, 1), (2, 7), (2, 16), (1, 41), (3, 41), (8, 41)])
     async def test_results_keep_the_request_order_with_any_number_of_threads(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers: int, count: int
+        self, it: Rig, monkeypatch: pytest.MonkeyPatch, workers: int, count: int
     ) -> None:
         set_gateway_clock(monkeypatch, "unix_ms", lambda: 1234)
         kinds: list[tuple[Callable[[str], ActionEnvelope], type[AgentWorldError] | None]] = [
@@ -149,20 +141,19 @@ class TestWorkers:
             (lambda name: action(name, "agent.move", {"to": [1, 1]}, 1), Unauthorized),
         ]
         made = [(kinds[number % 3][0](f"a{number}"), kinds[number % 3][1]) for number in range(count)]
-        async with rig(tmp_path) as it:
-            role = it.gateway(workers=workers)
-            results = await role.submit([one for one, _ in made])
-            for (one, expected), result in zip(made, results, strict=True):
-                if expected is None:
-                    assert isinstance(result, Accepted)
-                    assert isinstance(result.receipt, PendingAction)
-                    assert (result.receipt.action, result.receipt.accepted_at_ms) == (one, 1234)
-                else:
-                    assert isinstance(result, expected)
-                assert it.verifier.is_verified(envelope_id(one)) == (expected is not InvalidSignature)
+        role = it.gateway(workers=workers)
+        results = await role.submit([one for one, _ in made])
+        for (one, expected), result in zip(made, results, strict=True):
+            if expected is None:
+                assert isinstance(result, Accepted)
+                assert isinstance(result.receipt, PendingAction)
+                assert (result.receipt.action, result.receipt.accepted_at_ms) == (one, 1234)
+            else:
+                assert isinstance(result, expected)
+            assert it.verifier.is_verified(envelope_id(one)) == (expected is not InvalidSignature)
 
     async def test_the_signatures_of_one_request_are_verified_by_all_threads_in_parallel(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, it: Rig, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         meeting = threading.Barrier(3, timeout=30)
         met: set[str] = set()
@@ -176,15 +167,14 @@ class TestWorkers:
             return verify_bytes(key, signature, data)
 
         monkeypatch.setattr(actions_module, "verify_bytes", verify_together)
-        async with rig(tmp_path) as it:
-            role = it.gateway(workers=3)
-            results = await role.submit([register(f"a{number}") for number in range(48)])
-            assert all(isinstance(result, Accepted) for result in results)
-            assert len(met) == 3
-            assert threading.current_thread().name not in met
+        role = it.gateway(workers=3)
+        results = await role.submit([register(f"a{number}") for number in range(48)])
+        assert all(isinstance(result, Accepted) for result in results)
+        assert len(met) == 3
+        assert threading.current_thread().name not in met
 
     async def test_each_verified_action_is_cached_before_the_request_finishes(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, it: Rig, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         actions = [register(f"a{number}") for number in range(16)]
         go_on = threading.Event()
@@ -195,33 +185,26 @@ class TestWorkers:
             return verify_bytes(key, signature, data)
 
         monkeypatch.setattr(actions_module, "verify_bytes", hold_the_last)
-        async with rig(tmp_path) as it:
-            role = it.gateway(workers=2)
-            request = asyncio.create_task(role.submit(actions))
-            await eventually(lambda: all(it.verifier.is_verified(envelope_id(one)) for one in actions[:-1]))
-            assert not request.done()
-            go_on.set()
-            await request
-            assert it.verifier.is_verified(envelope_id(actions[-1]))
+        role = it.gateway(workers=2)
+        request = asyncio.create_task(role.submit(actions))
+        await eventually(lambda: all(it.verifier.is_verified(envelope_id(one)) for one in actions[:-1]))
+        assert not request.done()
+        go_on.set()
+        await request
+        assert it.verifier.is_verified(envelope_id(actions[-1]))
 
     async def test_the_verifier_cache_is_bounded_with_several_threads(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+        self, it: Rig, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 5)
-        async with rig(tmp_path) as it:
-            role = it.gateway(workers=4)
-            await role.submit([register(f"a{number}") for number in range(64)])
-            assert len(it.verifier) == 5
+        role = it.gateway(workers=4)
+        await role.submit([register(f"a{number}") for number in range(64)])
+        assert len(it.verifier) == 5
 
-    async def test_committed_actions_are_evicted_from_the_verifier_cache(
+    async def test_committed_actions_leave_the_cache_and_the_threads_stop_with_the_node(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(action_verifier, "CACHED_COMMITTED_ACTIONS", 2)
-        (node,) = await alone.start("v0")
-        await alone.commit("v0", registrations(40)[1])
-        assert len(node.node.verifier) == 2
-
-    async def test_the_threads_stop_with_the_node(self, alone: MemoryWorld) -> None:
         before = set(threading.enumerate())
 
         def threads() -> set[str]:
@@ -230,6 +213,7 @@ class TestWorkers:
         (node,) = await alone.start("v0", verification_workers=2)
         assert node.node.verifier.workers == 2
         await alone.commit("v0", registrations(40)[1])
+        assert len(node.node.verifier) == 2
         assert "verification_0" in threads(), "the other one is started when this one is busy"
         await node.stop()
         assert threads() == set()

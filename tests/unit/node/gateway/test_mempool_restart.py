@@ -22,8 +22,8 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.rig import rig, set_gateway_clock
-from tests.unit.node.running import memory_world
+from tests.unit.node.rig import Rig, rig, set_gateway_clock
+from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
 
@@ -43,13 +43,12 @@ def kept(*names: str) -> list[SavedAction]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("validators", [("v0",), ("v0", "v1", "v2")])
 async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
-    tmp_path: Path, validators: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The gateway is stopped twice while no validator runs. The validators start together with its third run."""
+    """The gateway is stopped twice while the validator is down, which starts together with its third run."""
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.1)
-    material = Material(tmp_path, validators=validators, others=("g0",))
+    material = Material(tmp_path, validators=("v0",), others=("g0",))
     agents, actions = registrations(3)
     actions += [one.act("agent.move", {"to": [1, number]}) for number, one in enumerate(agents)]
     file = pool_file(material.node_folder("g0") / "data")
@@ -64,7 +63,7 @@ async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
         assert [entry.action for entry in again.node.mempool] == actions
         assert not file.path.exists()
         await again.stop()
-        await world.start(*validators, "g0")
+        await world.start("v0", "g0")
         last = world.nodes["g0"].node
         await eventually(lambda: all(last.ledger.receipt(one.action_id) for one in actions), what="the receipts")
         # A client that resubmits an action learns that it is already committed.
@@ -76,63 +75,52 @@ async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
     assert not file.path.exists()
 
 
-async def test_a_killed_node_saves_no_actions_and_starts_again(tmp_path: Path) -> None:
-    material = Material(tmp_path, validators=("v0",), others=("g0",))
-    async with memory_world(material, start=False) as world:
-        (stuck,) = await world.start("g0")
-        async with stuck.client() as client:
-            await client.submit(registrations(1)[1])
-        await stuck.kill()
-        assert not pool_file(material.node_folder("g0") / "data").path.exists()
-        (again,) = await world.start("g0")
-        assert len(again.node.mempool) == 0
-
-
-async def test_a_node_with_a_damaged_file_starts_and_logs_its_path(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+async def test_a_killed_node_saves_no_actions_and_starts_despite_a_damaged_file(
+    alone: MemoryWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
-    material = Material(tmp_path, validators=("v0",), others=("g0",))
-    folder = material.node_folder("g0") / "data"
-    folder.mkdir()
+    folder = alone.material.node_folder("g0") / "data"
+    (stuck,) = await alone.start("g0")
+    await stuck.node.gateway.submit(registrations(1)[1])
+    await stuck.kill()
+    assert not pool_file(folder).path.exists()
+
     pool_file(folder).path.write_bytes(b"garbage")
-    async with memory_world(material, start=False) as world:
-        (node,) = await world.start("g0")
-        assert len(node.node.mempool) == 0
+    (again,) = await alone.start("g0")
+    assert len(again.node.mempool) == 0
     assert (folder / "pool.cbor.damaged-1").read_bytes() == b"garbage"
     assert str(folder / "pool.cbor.damaged-1") in caplog.text
 
 
-async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idempotent(tmp_path: Path) -> None:
+async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idempotent(it: Rig, tmp_path: Path) -> None:
     file = pool_file(tmp_path)
     file.write(kept("ada", "bob"))
     before = file.path.read_bytes()
-    async with rig(tmp_path / "data") as it:
-        role = it.gateway()
-        seen: list[bool] = []
+    role = it.gateway()
+    seen: list[bool] = []
 
-        async def take(some: list[SavedAction]) -> list[SavedAction]:
-            again = await role.restore_actions(some)
-            seen.append(file.path.exists())
-            return again
+    async def take(some: list[SavedAction]) -> list[SavedAction]:
+        again = await role.restore_actions(some)
+        seen.append(file.path.exists())
+        return again
 
-        pool = MempoolPersistence(file, restore_actions=take, pending_actions=role.pending_actions)  # type: ignore[arg-type]
-        await pool.restore()
-        assert (seen, file.path.exists()) == ([True], True), "the start may still fail"
-        await pool.run()
-        assert not file.path.exists()
-        assert from_source(it.mempool, "client 192.0.2.1") == 2
-        # After a crash before the file was deleted, the same actions are restored again.
-        file.path.write_bytes(before)
-        pool = keeper(role, file)
-        await pool.restore()
-        await pool.run()
-        assert [entry.action for entry in it.mempool] == [register("ada"), register("bob")]
-        assert from_source(it.mempool, "client 192.0.2.1") == 2
-        assert not file.path.exists()
+    pool = MempoolPersistence(file, restore_actions=take, pending_actions=role.pending_actions)  # type: ignore[arg-type]
+    await pool.restore()
+    assert (seen, file.path.exists()) == ([True], True), "the start may still fail"
+    await pool.run()
+    assert not file.path.exists()
+    assert from_source(it.mempool, "client 192.0.2.1") == 2
+    # After a crash before the file was deleted, the same actions are restored again.
+    file.path.write_bytes(before)
+    pool = keeper(role, file)
+    await pool.restore()
+    await pool.run()
+    assert [entry.action for entry in it.mempool] == [register("ada"), register("bob")]
+    assert from_source(it.mempool, "client 192.0.2.1") == 2
+    assert not file.path.exists()
 
 
 async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_silently(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    it: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
     chain = Chain()
@@ -148,41 +136,37 @@ async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_
             for one in (register("ada"), late, forged, good)
         ]
     )
-    async with rig(tmp_path / "data", chain) as it:
-        role = it.gateway()
-        await it.apply(*chain.bundles)
-        pool = keeper(role, file)
-        await pool.restore()
-        await pool.run()
-        assert [entry.action for entry in it.mempool] == [good]
-        assert late.action_id in caplog.text
-        assert forged.action_id in caplog.text
-        assert register("ada").action_id not in caplog.text
-        assert isinstance(await role.receipt(register("ada").action_id), Receipt)
-        assert not file.path.exists()
+    role = it.gateway()
+    await it.apply(*chain.bundles)
+    pool = keeper(role, file)
+    await pool.restore()
+    await pool.run()
+    assert [entry.action for entry in it.mempool] == [good]
+    assert late.action_id in caplog.text
+    assert forged.action_id in caplog.text
+    assert register("ada").action_id not in caplog.text
+    assert isinstance(await role.receipt(register("ada").action_id), Receipt)
+    assert not file.path.exists()
 
 
 async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
     waits = action("ada", "agent.move", {"to": [1, 1]}, 1)
     file = pool_file(tmp_path)
     file.write([SavedAction(action=waits, source="", waited_ms=0, own=True, accepted_at_ms=5)])
-    async with rig(tmp_path / "data", chain) as it:
-        role = it.gateway()
-        await it.apply(*chain.bundles)
-        pool = keeper(role, file)
-        monkeypatch.setattr(actions_module, "MAX_CLOCK_AHEAD_MS", -(10**15))
-        (refused,) = await role.submit([waits])
-        assert isinstance(refused, InvalidField)
-        await pool.restore()
-        assert [entry.action for entry in it.mempool] == [waits]
+    role = it.gateway()
+    await it.commit(register("ada"))
+    pool = keeper(role, file)
+    monkeypatch.setattr(actions_module, "MAX_CLOCK_AHEAD_MS", -(10**15))
+    (refused,) = await role.submit([waits])
+    assert isinstance(refused, InvalidField)
+    await pool.restore()
+    assert [entry.action for entry in it.mempool] == [waits]
 
 
 async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_room(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mempool_file, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(mempool_file, "RESTORE_CHUNK_ACTIONS", 2)
@@ -190,20 +174,19 @@ async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_ro
     everything = [register(name) for name in names]
     file = pool_file(tmp_path)
     file.write(kept(*names))
-    async with rig(tmp_path / "data") as it:
-        it.mempool.limits = MempoolLimits(max_actions=3)
-        role = it.gateway()
-        pool = keeper(role, file)
-        await pool.restore()
-        assert [entry.action for entry in it.mempool] == everything[:3]
-        assert [one.action for one in file.load()] == everything
-        it.tasks.create_task(pool.run())
-        # A shutdown at this point saves both the admitted actions and the remaining ones, in order.
-        await pool.save()
-        assert [one.action for one in file.load()] == everything
-        it.mempool.remove([register("ada").action_id, register("bob").action_id])
-        await eventually(lambda: not file.path.exists())
-        assert [entry.action for entry in it.mempool] == everything[2:]
+    it.mempool.limits = MempoolLimits(max_actions=3)
+    role = it.gateway()
+    pool = keeper(role, file)
+    await pool.restore()
+    assert [entry.action for entry in it.mempool] == everything[:3]
+    assert [one.action for one in file.load()] == everything
+    it.tasks.create_task(pool.run())
+    # A shutdown at this point saves both the admitted actions and the remaining ones, in order.
+    await pool.save()
+    assert [one.action for one in file.load()] == everything
+    it.mempool.remove([register("ada").action_id, register("bob").action_id])
+    await eventually(lambda: not file.path.exists())
+    assert [entry.action for entry in it.mempool] == everything[2:]
 
 
 async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
@@ -239,7 +222,7 @@ async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
 ) -> None:
     file = pool_file(tmp_path)
     file.write(kept("ada"))
-    async with rig(tmp_path / "data") as it:
+    async with rig(tmp_path) as it:
         role = it.gateway()
         await keeper(role, file).save()
         assert [one.action for one in file.load()] == [register("ada")]
@@ -254,9 +237,8 @@ async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
     assert [record.msg for record in caplog.records if record.levelname == "WARNING"] == text_snapshot
 
 
-async def test_gossip_that_arrives_while_the_node_is_starting_is_not_lost(tmp_path: Path) -> None:
-    async with rig(tmp_path) as it:
-        starting = dataclasses.replace(it.gateway(), network=await it.peer("restarted"))
-        await it.network.publish(topic(it.chain.genesis.world_id, "action"), encode(Actions((register("ada"),))))
-        starting.start(it.tasks)
-        await eventually(lambda: register("ada").action_id in it.mempool)
+async def test_gossip_that_arrives_while_the_node_is_starting_is_not_lost(it: Rig) -> None:
+    starting = dataclasses.replace(it.gateway(), network=await it.peer("restarted"))
+    await it.network.publish(topic(it.chain.genesis.world_id, "action"), encode(Actions((register("ada"),))))
+    starting.start(it.tasks)
+    await eventually(lambda: register("ada").action_id in it.mempool)

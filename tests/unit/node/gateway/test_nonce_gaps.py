@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -22,11 +21,11 @@ from agentworld_core.ordering.mempool import (
 from agentworld_core.ordering.origins import BACKLOG_NOTICE
 from agentworld_node.gateway import client_admission, intake, overflow
 from agentworld_node.gateway import gateway as gateway_module
+from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.own_actions import GOSSIP_PAUSE_SECONDS
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck, listen, send
-from tests.unit.node.rig import Rig, rig, set_gateway_clock
+from tests.unit.node.rig import Rig, set_gateway_clock
 from tests.waiting import eventually
 
 EARLIER, LATER = (action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in (1, 2))
@@ -58,89 +57,78 @@ async def hold_in_verification(it: Rig) -> AsyncIterator[None]:
 @pytest.mark.parametrize("hold", [hold_for_a_starved_block, hold_in_verification])
 @pytest.mark.parametrize("path", ["gossip", "small request", "large request"])
 async def test_the_gap_wait_does_not_end_while_the_missing_action_awaits_admission(
-    tmp_path: Path, clock: SimpleNamespace, path: str, hold
+    clock: SimpleNamespace, it: Rig, role: GatewayRole, path: str, hold
 ) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([LATER])
-        steps = hold(it)
-        await anext(steps)
-        if path == "gossip":
-            gateway.gossip._on_gossip("peer", encode(Actions((EARLIER,))))
-        else:
-            copies = 1 if path == "small request" else client_admission.MAX_SHARING_ACTIONS + 1
-            it.tasks.create_task(gateway.submit([EARLIER] * copies))
-        await anext(steps)
-        clock.ms += 2 * SMALL_GAP_WAIT_MS
-        early_batch = it.mempool.take_batch(clock.ms)
-        await anext(steps, None)
-        await eventually(lambda: len(it.mempool) == 2)
-        assert (early_batch, it.mempool.take_batch(clock.ms)) == ((), (EARLIER, LATER))
+    await it.commit(register("ada"))
+    await role.submit([LATER])
+    steps = hold(it)
+    await anext(steps)
+    if path == "gossip":
+        role.gossip._on_gossip("peer", encode(Actions((EARLIER,))))
+    else:
+        copies = 1 if path == "small request" else client_admission.MAX_SHARING_ACTIONS + 1
+        it.tasks.create_task(role.submit([EARLIER] * copies))
+    await anext(steps)
+    clock.ms += 2 * SMALL_GAP_WAIT_MS
+    early_batch = it.mempool.take_batch(clock.ms)
+    await anext(steps, None)
+    await eventually(lambda: len(it.mempool) == 2)
+    assert (early_batch, it.mempool.take_batch(clock.ms)) == ((), (EARLIER, LATER))
 
 
 async def test_the_gap_wait_does_not_end_between_two_rounds_of_the_intake(
-    tmp_path: Path, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+    it: Rig, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(intake, "MAX_INLINE_ACTIONS", 1)
-    chain, batches = Chain(), []
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([LATER])
+    batches = []
+    gateway = it.gateway()
+    await it.commit(register("ada"))
+    await gateway.submit([LATER])
 
-        def build_block_late() -> None:
-            clock.ms += 2 * SMALL_GAP_WAIT_MS
-            batches.append(it.mempool.take_batch(clock.ms))
+    def build_block_late() -> None:
+        clock.ms += 2 * SMALL_GAP_WAIT_MS
+        batches.append(it.mempool.take_batch(clock.ms))
 
-        def after_round(_results) -> None:
-            asyncio.get_running_loop().call_soon(build_block_late)
+    def after_round(_results) -> None:
+        asyncio.get_running_loop().call_soon(build_block_late)
 
-        gateway.submit_soon([register("bob")], source="client", on_result=after_round)
-        await gateway.submit([EARLIER], source="client")
-        assert batches == [(register("bob"),)]
+    gateway.submit_soon([register("bob")], source="client", on_result=after_round)
+    await gateway.submit([EARLIER], source="client")
+    assert batches == [(register("bob"),)]
 
 
-async def test_the_gap_wait_continues_after_an_admission_is_cancelled(tmp_path: Path, clock: SimpleNamespace) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([LATER])
-        held = HeldCheck(it)
-        request = it.tasks.create_task(gateway.submit([EARLIER] * (client_admission.MAX_SHARING_ACTIONS + 1)))
-        await eventually(lambda: held.turns)
-        request.cancel()
-        await asyncio.wait([request])
-        assert it.mempool.take_batch(clock.ms + SMALL_GAP_WAIT_MS) == (LATER,)
+async def test_the_gap_wait_continues_after_an_admission_is_cancelled(
+    clock: SimpleNamespace, it: Rig, role: GatewayRole
+) -> None:
+    await it.commit(register("ada"))
+    await role.submit([LATER])
+    held = HeldCheck(it)
+    request = it.tasks.create_task(role.submit([EARLIER] * (client_admission.MAX_SHARING_ACTIONS + 1)))
+    await eventually(lambda: held.turns)
+    request.cancel()
+    await asyncio.wait([request])
+    assert it.mempool.take_batch(clock.ms + SMALL_GAP_WAIT_MS) == (LATER,)
 
 
 async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    it: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
     third, last = (action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in (3, 4))
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([EARLIER])
-        await eventually(lambda: it.network.counters().get("published"))
-        first = listen(await it.peer("first"))
-        await gateway.submit([LATER])
-        await eventually(lambda: LATER in first)
-        await gateway.submit([third])
-        await eventually(lambda: third in first)
-        assert first == [EARLIER, LATER, third]
-        second = listen(await it.peer("second"))
-        await gateway.submit([last])
-        await eventually(lambda: last in second)
-        assert second[0] == EARLIER
+    gateway = it.gateway()
+    await it.commit(register("ada"))
+    await gateway.submit([EARLIER])
+    await eventually(lambda: it.network.counters().get("published"))
+    first = listen(await it.peer("first"))
+    await gateway.submit([LATER])
+    await eventually(lambda: LATER in first)
+    await gateway.submit([third])
+    await eventually(lambda: third in first)
+    assert first == [EARLIER, LATER, third]
+    second = listen(await it.peer("second"))
+    await gateway.submit([last])
+    await eventually(lambda: last in second)
+    assert second[0] == EARLIER
 
 
 @pytest.mark.parametrize(
@@ -155,19 +143,15 @@ async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(
     ],
 )
 async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
-    tmp_path: Path, clock: SimpleNamespace, peer_id: str, link: dict[str, int], delay_ms: int
+    clock: SimpleNamespace, it: Rig, role: GatewayRole, peer_id: str, link: dict[str, int], delay_ms: int
 ) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await it.peer(peer_id)
-        it.network.link_overrides[peer_id] = link
-        gateway.gossip._on_gossip("gateway", encode(Actions((LATER,))))
-        await eventually(lambda: it.mempool and it.mempool.transit.delay_ms == delay_ms)
-        end_ms = clock.ms + SMALL_GAP_WAIT_MS + delay_ms
-        assert (it.mempool.is_ready(end_ms - 1), it.mempool.is_ready(end_ms)) == (False, True)
+    await it.commit(register("ada"))
+    await it.peer(peer_id)
+    it.network.link_overrides[peer_id] = link
+    role.gossip._on_gossip("gateway", encode(Actions((LATER,))))
+    await eventually(lambda: it.mempool and it.mempool.transit.delay_ms == delay_ms)
+    end_ms = clock.ms + SMALL_GAP_WAIT_MS + delay_ms
+    assert (it.mempool.is_ready(end_ms - 1), it.mempool.is_ready(end_ms)) == (False, True)
 
 
 @pytest.mark.parametrize(
@@ -175,61 +159,48 @@ async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
     [(True, 30_000, 30_000 + TRANSFER_MS), (True, 600_000, BACKLOG_GAP_WAIT_MS), (False, 600_000, MAX_GAP_WAIT_MS)],
 )
 async def test_the_gap_wait_lasts_while_a_backlog_arrives_and_blocks_are_committed(
-    tmp_path: Path, clock: SimpleNamespace, commits: bool, notices_end_ms: int, wait_ms: int
+    clock: SimpleNamespace, it: Rig, role: GatewayRole, commits: bool, notices_end_ms: int, wait_ms: int
 ) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([LATER])
-        start_ms = clock.ms
-        while not it.mempool.is_ready(clock.ms):
-            if clock.ms - start_ms <= notices_end_ms:
-                gateway.gossip._on_origins("gateway", encode(BACKLOG_NOTICE))
-            if commits and (clock.ms - start_ms) % 8000 == 0:
-                chain.commit(register(f"a{clock.ms}"))
-                await it.apply(chain.bundles[-1])
-            clock.ms += 1000
-        assert clock.ms - start_ms == wait_ms
+    await it.commit(register("ada"))
+    await role.submit([LATER])
+    start_ms = clock.ms
+    while not it.mempool.is_ready(clock.ms):
+        if clock.ms - start_ms <= notices_end_ms:
+            role.gossip._on_origins("gateway", encode(BACKLOG_NOTICE))
+        if commits and (clock.ms - start_ms) % 8000 == 0:
+            await it.commit(register(f"a{clock.ms}"))
+        clock.ms += 1000
+    assert clock.ms - start_ms == wait_ms
 
 
-async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_nonce(tmp_path: Path) -> None:
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        it.mempool.limits = MempoolLimits(max_actions=1)
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([register("bob")])
-        peer = await it.peer("peer-a")
-        await send(peer, EARLIER)
-        await eventually(lambda: it.refused("action") == {"busy": 1})
-        it.mempool.limits = MempoolLimits(max_actions=2)
-        await send(peer, LATER)
-        await eventually(lambda: it.refused("action") == {"busy": 2})
-        chain.commit(register("bob"))
-        await it.apply(chain.bundles[-1])
-        assert [entry.action for entry in it.mempool] == [EARLIER, LATER]
+async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_nonce(it: Rig) -> None:
+    it.mempool.limits = MempoolLimits(max_actions=1)
+    gateway = it.gateway()
+    await it.commit(register("ada"))
+    await gateway.submit([register("bob")])
+    peer = await it.peer("peer-a")
+    await send(peer, EARLIER)
+    await eventually(lambda: it.refused("action") == {"busy": 1})
+    it.mempool.limits = MempoolLimits(max_actions=2)
+    await send(peer, LATER)
+    await eventually(lambda: it.refused("action") == {"busy": 2})
+    await it.commit(register("bob"))
+    assert [entry.action for entry in it.mempool] == [EARLIER, LATER]
 
 
 async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stale(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    it: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(overflow, "MAX_OVERFLOW_ACTIONS", 3)
-    chain = Chain()
-    chain.commit(register("ada"))
-    async with rig(tmp_path, chain) as it:
-        it.mempool.limits = MempoolLimits(max_actions=1)
-        gateway = it.gateway()
-        await it.apply(*chain.bundles)
-        await gateway.submit([register("bob")])
-        await send(await it.peer("peer-a"), EARLIER, LATER, register("cy"), register("dan"))
-        await eventually(lambda: it.refused("action") == {"busy": 4})
-        it.mempool.limits = MempoolLimits()
-        chain.commit(register("bob"), LATER)
-        await it.apply(chain.bundles[-1])
-        assert [entry.action for entry in it.mempool] == [register("cy")]
+    it.mempool.limits = MempoolLimits(max_actions=1)
+    gateway = it.gateway()
+    await it.commit(register("ada"))
+    await gateway.submit([register("bob")])
+    await send(await it.peer("peer-a"), EARLIER, LATER, register("cy"), register("dan"))
+    await eventually(lambda: it.refused("action") == {"busy": 4})
+    it.mempool.limits = MempoolLimits()
+    await it.commit(register("bob"), LATER)
+    assert [entry.action for entry in it.mempool] == [register("cy")]
 
 
 def test_the_pause_of_gossip_leaves_an_action_50_ms_to_reach_the_leader() -> None:

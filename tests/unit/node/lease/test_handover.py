@@ -52,7 +52,6 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 async def look_now(world: MemoryWorld, name: str) -> None:
     lease = world.nodes[name].node.lease
-    assert lease is not None
     lease.poke()
     await eventually(world.leader, what="a leader")
     await eventually(lambda: lease.view == (1, world.leader()), what="a look at the lease")
@@ -100,7 +99,6 @@ async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediat
         receipts = await world.commit("g0", [agents[term].act("agent.move", {"to": [term, 0]})])
         assert receipts[0]["ok"], receipts
         bundle = world.nodes["g0"].node.ledger.bundle(world.nodes["g0"].height)
-        assert bundle is not None
         assert (bundle.block.proposer_id, bundle.block.term) == (target, term)
         await all_see(world, target, term)
         assert (await ask(world, "g0", transfer_request(target, term - 1)))["term"] == term, (
@@ -199,7 +197,6 @@ async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_deci
     await stopping
     await committing
     bundle = world.nodes[rest[0]].node.ledger.bundle(height)
-    assert bundle is not None
     assert (bundle.block.proposer_id, bundle.block.term) == (leader, 1)
     await eventually(lambda: world.leader() not in (None, leader), what="another leader")
 

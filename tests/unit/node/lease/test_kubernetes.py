@@ -150,9 +150,7 @@ async def test_a_failing_watch_is_retried_and_logged_once_per_outage(
 
 
 @pytest.mark.slow
-async def test_a_stopped_watch_neither_notifies_nor_logs(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_stopped_watch_neither_notifies_nor_logs(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     more = threading.Event()
     ended = threading.Event()

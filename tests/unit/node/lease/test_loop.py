@@ -27,6 +27,7 @@ class RecordingLease:
         self.writes: list[tuple[float, LeaseRecord]] = []
         self.watched = True
         self.delivers_records = False
+        self.candidates: list[Candidate] = []
 
     def store(self) -> Store:
         return Store(self)
@@ -109,6 +110,7 @@ class Candidate:
 
     def start(self) -> Candidate:
         self.task = asyncio.create_task(self.loop.run())
+        self.store.shelf.candidates.append(self)
         return self
 
     async def stop(self) -> None:
@@ -131,8 +133,13 @@ def holder(candidates: list[Candidate]) -> Candidate | None:
     return next((one for one in candidates if one.loop.is_held), None)
 
 
-def check_terms(shelf: RecordingLease) -> None:
-    """Assert that terms never decrease, and that no two holders share a term."""
+@pytest.fixture
+async def shelf() -> AsyncIterator[RecordingLease]:
+    """Provide a lease. Afterwards, check that its terms never decreased, and that no two holders shared a term."""
+    shelf = RecordingLease()
+    yield shelf
+    for candidate in shelf.candidates:
+        await candidate.stop()
     terms = [(record.term, record.holder) for _, record in shelf.writes]
     assert [term for term, _ in terms] == sorted(term for term, _ in terms)
     owners: dict[int, str] = {}
@@ -141,34 +148,28 @@ def check_terms(shelf: RecordingLease) -> None:
             assert owners.setdefault(term, name) == name
 
 
-async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term() -> None:
-    shelf = RecordingLease()
+async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term(shelf: RecordingLease) -> None:
     one = Candidate("a", shelf).start()
     await watch([one], 20)
     assert one.views == [(one.views[0][0], 1, "a")]
     assert {record.term for _, record in shelf.writes} == {1}
     times = [time for time, _ in shelf.writes]
     assert max(later - earlier for earlier, later in itertools.pairwise(times)) < DEADLINE
-    await one.stop()
 
 
-async def test_exactly_one_of_many_candidates_wins() -> None:
-    shelf = RecordingLease()
+async def test_exactly_one_of_many_candidates_wins(shelf: RecordingLease) -> None:
     candidates = [Candidate(name, shelf).start() for name in "abcdef"]
     for one in candidates:
         one.store.before = one.store.slow
     await watch(candidates, 30)
     winner = holder(candidates)
-    assert winner is not None
     assert {one.loop.view for one in candidates} == {(1, winner.name)}
-    check_terms(shelf)
-    for one in candidates:
-        await one.stop()
 
 
 @pytest.mark.parametrize("trouble", ["broken", "silent"])
-async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquires_the_lease(trouble: str) -> None:
-    shelf = RecordingLease()
+async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquires_the_lease(
+    shelf: RecordingLease, trouble: str
+) -> None:
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 5)
     second.start()
@@ -180,16 +181,12 @@ async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquire
     last_renewal = max(time for time, record in shelf.writes if record.holder == "a")
     assert lost <= last_renewal + DEADLINE + 0.01
     assert lost < taken
-    check_terms(shelf)
     first.store.before = first.store.at_once
     await watch([first, second], 10)
     assert first.loop.view == (2, "b")
-    await first.stop()
-    await second.stop()
 
 
-async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards() -> None:
-    shelf = RecordingLease()
+async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards(shelf: RecordingLease) -> None:
     candidates = [Candidate(name, shelf).start() for name in "abc"]
     await watch(candidates, 5)
     for one in candidates:
@@ -200,14 +197,10 @@ async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards(
         one.store.before = one.store.at_once
     await watch(candidates, 10)
     assert holder(candidates) is not None
-    check_terms(shelf)
-    for one in candidates:
-        await one.stop()
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_released_lease_is_acquired_before_it_would_expire(speed: str) -> None:
-    shelf = RecordingLease()
+async def test_a_released_lease_is_acquired_before_it_would_expire(shelf: RecordingLease, speed: str) -> None:
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     for one in candidates:
@@ -215,24 +208,20 @@ async def test_a_released_lease_is_acquired_before_it_would_expire(speed: str) -
     # Release during a renewal if the store is slow, and otherwise between two renewals.
     await watch(candidates, RETRY / 2 if speed == "slow" else 1.1)
     old = holder(candidates)
-    assert old is not None
     before = asyncio.get_running_loop().time()
     await old.loop.release()
     assert not old.loop.is_held
     await watch(candidates, DURATION * 0.6)
     new = holder(candidates)
-    assert new is not None
     assert new is not old
     taken = next(time for time, _, name in new.views if name == new.name)
     assert taken - before < DURATION / 2, "nobody waited for the lease to expire"
-    check_terms(shelf)
-    for one in candidates:
-        await one.stop()
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiting(speed: str) -> None:
-    shelf = RecordingLease()
+async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiting(
+    shelf: RecordingLease, speed: str
+) -> None:
     candidates = {name: Candidate(name, shelf).start() for name in "abcdef"}
     everybody = list(candidates.values())
     await watch(everybody, 5)
@@ -251,29 +240,22 @@ async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiti
         assert asyncio.get_running_loop().time() - before < DURATION
         await watch(everybody, 1.3)
         assert holder(everybody) is new
-    check_terms(shelf)
-    for one in everybody:
-        await one.stop()
 
 
-async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_duration() -> None:
-    shelf = RecordingLease()
+async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_duration(shelf: RecordingLease) -> None:
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
-    assert old is not None
     await old.loop.hand_over("gone")
     await watch(candidates, DURATION * 0.9)
     assert holder(candidates) is None
     await watch(candidates, DURATION)
     assert holder(candidates) is not None
-    check_terms(shelf)
-    for one in candidates:
-        await one.stop()
 
 
-async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(text_snapshot: SnapshotAssertion) -> None:
-    shelf = RecordingLease()
+async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(
+    shelf: RecordingLease, text_snapshot: SnapshotAssertion
+) -> None:
     one, other = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([one], 2)
     one.store.before = one.store.broken
@@ -287,47 +269,37 @@ async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(text_s
     assert caught.value.field == "holder"
     assert str(caught.value) == text_snapshot
     assert {record.holder for _, record in shelf.writes} == {"a"}
-    await one.stop()
 
 
-async def test_release_by_a_non_holder_reads_once_and_writes_nothing() -> None:
-    shelf = RecordingLease()
+async def test_release_by_a_non_holder_reads_once_and_writes_nothing(shelf: RecordingLease) -> None:
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 2)
     writes = len(shelf.writes)
     await second.loop.release()
     assert second.store.reads == 1
     assert len(shelf.writes) == writes
-    await first.stop()
 
 
-async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back() -> None:
-    shelf = RecordingLease()
+async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back(shelf: RecordingLease) -> None:
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
-    assert old is not None
     old.wanted = False
     await watch(candidates, 2)
     old.wanted = True
     await watch(candidates, 5)
     assert holder(candidates) is not old
-    for one in candidates:
-        await one.stop()
 
 
-async def test_a_holder_reacquires_the_lease_above_the_term_floor() -> None:
-    shelf = RecordingLease()
+async def test_a_holder_reacquires_the_lease_above_the_term_floor(shelf: RecordingLease) -> None:
     one = Candidate("a", shelf).start()
     await watch([one], 2)
     one.floor = 41
     await watch([one], 2)
     assert one.loop.view == (42, "a")
-    await one.stop()
 
 
-async def test_pokes_trigger_an_immediate_read_and_are_rate_limited() -> None:
-    shelf = RecordingLease()
+async def test_pokes_trigger_an_immediate_read_and_are_rate_limited(shelf: RecordingLease) -> None:
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -341,12 +313,9 @@ async def test_pokes_trigger_an_immediate_read_and_are_rate_limited() -> None:
     watching.loop.poke()
     await asyncio.sleep(0.1)
     assert watching.loop.view == (1, None)
-    await holding.stop()
-    await watching.stop()
 
 
-async def test_only_writes_by_other_nodes_trigger_an_immediate_read() -> None:
-    shelf = RecordingLease()
+async def test_only_writes_by_other_nodes_trigger_an_immediate_read(shelf: RecordingLease) -> None:
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -362,13 +331,12 @@ async def test_only_writes_by_other_nodes_trigger_an_immediate_read() -> None:
     await asyncio.sleep(0.1)
     assert watching.views[-1][1:] == (1, None)
     assert watching.views[-1][0] - before < 0.1
-    await holding.stop()
-    await watching.stop()
 
 
 @pytest.mark.parametrize("watched", [True, False])
-async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed_renewal(watched: bool) -> None:
-    shelf = RecordingLease()
+async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed_renewal(
+    shelf: RecordingLease, watched: bool
+) -> None:
     shelf.watched = watched
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 1.2)
@@ -379,7 +347,6 @@ async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed
     await watch([second], DURATION + 2 * RETRY)
     taken = next(time for time, term, name in second.views if (term, name) == (2, "b"))
     assert DURATION <= taken - last <= DURATION + (0.06 if watched else RETRY + 0.06)
-    await second.stop()
 
 
 # The default timings, on a store whose watch delivers the records, as on Kubernetes.
@@ -388,17 +355,14 @@ DEFAULTS = LeaseTimings()
 
 
 @pytest.fixture
-async def pair() -> AsyncIterator[tuple[RecordingLease, Candidate, Candidate]]:
+async def pair(shelf: RecordingLease) -> tuple[RecordingLease, Candidate, Candidate]:
     """A lease, its holder and a follower, just after a renewal."""
-    shelf = RecordingLease()
     shelf.delivers_records = True
     holding = Candidate("a", shelf, timings=DEFAULTS).start()
     await asyncio.sleep(1)
     following = Candidate("b", shelf, timings=DEFAULTS).start()
     await asyncio.sleep(7.5)
-    yield shelf, holding, following
-    await holding.stop()
-    await following.stop()
+    return shelf, holding, following
 
 
 Pair = tuple[RecordingLease, Candidate, Candidate]
@@ -462,8 +426,7 @@ async def test_a_poke_reads_the_store_although_the_watch_works(pair: Pair) -> No
     assert following.store.reads == reads + 1
 
 
-async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held() -> None:
-    shelf = RecordingLease()
+async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held(shelf: RecordingLease) -> None:
     one = Candidate("a", shelf, on_demand=True)
     one.wanted = False
     one.start()
@@ -482,4 +445,3 @@ async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held() -> N
     reads = one.store.reads
     await asyncio.sleep(20)
     assert (one.store.reads, shelf.writes[-1][1].holder) == (reads, None)
-    await one.stop()

@@ -18,7 +18,6 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.audit.export import export
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.ledger import archive_import
@@ -70,30 +69,25 @@ async def interrupt(archive: Path, folder: Path, height: int) -> None:
 
 class TestSuccessfulImport:
     @pytest.mark.slow
-    async def test_the_state_and_all_blocks_equal_the_source(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
+    async def test_the_directory_equals_the_source_and_exports_to_the_same_archive(
+        self, chain: Chain, archive: Path, tmp_path: Path
+    ) -> None:
         report = await import_archive(archive, tmp_path / "data", trusted_genesis=genesis_hash(chain.genesis))
         assert (report.height, report.state_root, report.replayed) == (HEIGHT, chain.state.state_root, True)
         assert names_in(tmp_path) == ["data", "world.tar"]
-        ledger = Ledger.open(tmp_path / "data", chain.genesis)
-        try:
+        with pytest.raises(InvalidField, match="data_folder"):
+            Ledger.open(tmp_path / "data", dataclasses.replace(chain.genesis, signatures=()))
+        with closing(DataDirSource(tmp_path / "data")) as source:
+            assert await source.genesis() == chain.genesis
+            assert (await Verifier(chain.genesis, replay=True).verify(source)).height == HEIGHT
+            await export(source, tmp_path / "again.tar")
+        assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
+        with closing(Ledger.open(tmp_path / "data", chain.genesis)) as ledger:
             assert list(ledger.chain.tree.items()) == list(chain.state.tree.items())
             assert ledger.chain == chain.state
             assert [ledger.bundle(height) for height in range(1, HEIGHT + 1)] == chain.bundles
-            for blob, data in chain.blobs.items():
-                assert ledger.blob(blob) == data
-            receipt = ledger.receipt(chain.bundles[6].batch.actions[0].action_id)
-            assert receipt is not None
-            assert receipt.code == "unauthorized"
-        finally:
-            ledger.close()
-
-    @pytest.mark.slow
-    async def test_an_import_verifies_and_exports_to_the_same_archive(self, archive: Path, tmp_path: Path) -> None:
-        await import_archive(archive, tmp_path / "data")
-        with closing(DataDirSource(tmp_path / "data")) as source:
-            assert (await Verifier(await source.genesis(), replay=True).verify(source)).height == HEIGHT
-            await export(source, tmp_path / "again.tar")
-        assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
+            assert {blob: ledger.blob(blob) for blob in chain.blobs} == chain.blobs
+            assert ledger.receipt(chain.bundles[6].batch.actions[0].action_id).code == "unauthorized"
 
     async def test_a_world_without_blocks_is_imported(self, chain: Chain, tmp_path: Path) -> None:
         await export(ChainSource(chain), tmp_path / "empty.tar", height=0)
@@ -216,22 +210,6 @@ async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Pa
     await export(source := DataDirSource(tmp_path / "data"), tmp_path / "again.tar")
     source.close()
     assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
-
-
-async def test_the_genesis_is_stored_and_a_different_one_is_refused(
-    chain: Chain, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
-    await import_archive(archive, tmp_path / "data")
-    with closing(DataDirSource(tmp_path / "data")) as source:
-        assert await source.genesis() == chain.genesis
-    other = dataclasses.replace(chain.genesis, signatures=())
-    assert encode(other) != encode(chain.genesis)
-    with pytest.raises(InvalidField) as caught:
-        Ledger.open(tmp_path / "data", other)
-    assert caught.value.field == "data_folder"
-    assert caught.value.message == text_snapshot
-    with closing(DataDirSource(tmp_path / "data")) as source:
-        assert await source.genesis() == chain.genesis
 
 
 @pytest.mark.slow

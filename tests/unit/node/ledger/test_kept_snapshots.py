@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -33,15 +34,16 @@ def every_other_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kept_snapshots, "is_worth_keeping", lambda block_bytes, **_: block_bytes >= 7000)
 
 
-@pytest.fixture
-def chain(monkeypatch: pytest.MonkeyPatch) -> Chain:
-    monkeypatch.setattr(snapshot, "CHUNK_BYTES", 64)
-    chain = Chain()
-    objects = [action("bob", "object.create", {"object_id": f"o{n}", "data": "x" * 4000}, n) for n in range(1, 5)]
-    chain.commit(register("ada"), register("bob"), *objects)  # the chunks of the objects never change
-    for nonce in range(1, 19):
-        chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
-    return chain
+@pytest.fixture(scope="module")
+def chain() -> Iterator[Chain]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(snapshot, "CHUNK_BYTES", 64)
+        chain = Chain()
+        objects = [action("bob", "object.create", {"object_id": f"o{n}", "data": "x" * 4000}, n) for n in range(1, 5)]
+        chain.commit(register("ada"), register("bob"), *objects)  # the chunks of the objects never change
+        for nonce in range(1, 19):
+            chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
+        yield chain
 
 
 def remove_kept_snapshots(folder: Path) -> None:

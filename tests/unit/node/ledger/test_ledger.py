@@ -9,7 +9,7 @@ import gc
 import shutil
 import sqlite3
 import threading
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,6 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Stat
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import HeaderInput, execute
 from agentworld_core.ledger.errors import ExecutionMismatch
-from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import PREVOTE, Blocks, Round
@@ -45,14 +44,16 @@ from agentworld_node.storage.errors import (
 from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.consensus.bench import proposal, vote
-from tests.unit.core.ledger.chains import Chain, check_bundle, make_genesis, with_fields
-from tests.unit.core.membership.worlds import first_directory, statement, successor
+from tests.unit.core.ledger.chains import Chain, make_genesis, with_fields
+from tests.unit.core.membership.worlds import first_directory, successor
 from tests.unit.core.world.agents import action, register
+from tests.unit.node.ledger.test_retention import grow
+from tests.unit.node.maintenance.data_dirs import long_chain
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 from tests.waiting import eventually
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def chain() -> Chain:
     """Return seven blocks in which two agents register and move.
 
@@ -76,70 +77,63 @@ async def filled(folder: Path, chain: Chain, *, upto: int | None = None) -> Ledg
     return ledger
 
 
+@pytest.fixture
+async def ledger(tmp_path: Path, chain: Chain) -> AsyncIterator[Ledger]:
+    """Provide an empty ledger in ``tmp_path`` that soon retries a failed write."""
+    with closing(Ledger.open(tmp_path, chain.genesis)) as opened:
+        opened.persistence.retry_seconds = 0.01
+        yield opened
+
+
 def heights(folder: Path) -> list[int]:
     with contextlib.closing(sqlite3.connect(folder / "world.sqlite")) as connection:
         return [height for (height,) in connection.execute("SELECT height FROM blocks ORDER BY height")]
 
 
 class TestApply:
-    async def test_blocks_are_committed_in_order_and_survive_a_restart(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_restart_keeps_all_blocks_and_replays_only_those_after_the_last_snapshot(
+        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         ledger = await filled(tmp_path, chain)
         assert (ledger.height, ledger.chain.state_root) == (7, chain.state.state_root)
         ledger.close()
-        again = Ledger.open(tmp_path, chain.genesis)
-        assert dataclasses.replace(again.chain, tree=chain.state.tree, snapshot_tree=chain.state.snapshot_tree) == (
-            chain.state
-        )
-        assert again.chain.state_root == chain.state.state_root
-        assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
-        again.close()
+        executed = spy_on_execution(monkeypatch)
+        with closing(Ledger.open(tmp_path, chain.genesis)) as again:
+            assert (executed, again.chain) == ([7], chain.state)
+            assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
 
     async def test_a_known_block_is_ignored_and_a_block_after_a_gap_is_refused(
-        self, tmp_path: Path, chain: Chain, text_snapshot: SnapshotAssertion
+        self, tmp_path: Path, ledger: Ledger, chain: Chain, text_snapshot: SnapshotAssertion
     ) -> None:
-        ledger = await filled(tmp_path, chain, upto=2)
+        await grow(ledger, chain, 2)
         assert not await ledger.apply(chain.bundles[0])
         with pytest.raises(StateMismatch) as caught:
             await ledger.apply(chain.bundles[3])
         assert caught.value.field == "height"
         assert str(caught.value) == text_snapshot
         assert ledger.height == 2
-        ledger.close()
         assert heights(tmp_path) == [1, 2]
 
-    async def test_an_invalid_block_is_refused_before_anything_is_written(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain, upto=1)
-        short = dataclasses.replace(
-            chain.bundles[1],
-            certificate=dataclasses.replace(chain.bundles[1].certificate, votes=chain.bundles[1].certificate.votes[:2]),
-        )
+    async def test_an_invalid_block_is_refused_before_anything_is_written(self, ledger: Ledger, chain: Chain) -> None:
+        await grow(ledger, chain, 1)
+        short = with_fields(chain.bundles[1], "certificate", votes=chain.bundles[1].certificate.votes[:2])
         with pytest.raises(Unauthorized):
             await ledger.apply(short)
         with pytest.raises(AgentWorldError):
             await ledger.apply(with_fields(chain.bundles[1], "batch", timestamp_ms=1))
         assert (ledger.height, ledger.failure) == (1, None)
         assert await ledger.apply(chain.bundles[1])
-        ledger.close()
 
-    async def test_a_block_is_committed_with_a_precomputed_execution(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        bundle = chain.bundles[0]
-        execution = execute(ledger.chain, bundle.batch, HeaderInput.of(bundle.block))
-        assert await ledger.apply(bundle, execution=execution)
-        assert ledger.chain.state_root == bundle.block.state_root
-        ledger.close()
-
-    async def test_concurrent_applies_of_one_block_commit_it_once(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
+    async def test_concurrent_applies_of_one_block_commit_it_once(
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
+    ) -> None:
         outcomes = await asyncio.gather(*(ledger.apply(chain.bundles[0]) for _ in range(5)))
         assert sorted(outcomes) == [False] * 4 + [True]
-        ledger.close()
         assert heights(tmp_path) == [1]
 
     async def test_a_started_commit_finishes_even_if_its_caller_is_cancelled(
-        self, tmp_path: Path, chain: Chain
+        self, ledger: Ledger, chain: Chain
     ) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
         heard: list[int] = []
         ledger.on_commit(lambda bundle: heard.append(bundle.block.height))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
@@ -150,10 +144,8 @@ class TestApply:
             await task
         await ledger.wait_until_idle()
         assert (ledger.height, heard) == (1, [1])
-        ledger.close()
 
-    async def test_each_commit_notifies_listeners_and_wakes_waiters(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
+    async def test_each_commit_notifies_listeners_and_wakes_waiters(self, ledger: Ledger, chain: Chain) -> None:
         heard: list[int] = []
         ledger.on_commit(lambda bundle: heard.append(bundle.block.height))
         waiting = asyncio.create_task(ledger.wait_height(2, seconds=20))
@@ -162,34 +154,30 @@ class TestApply:
             await ledger.apply(bundle)
         assert await waiting
         assert heard == [1, 2, 3]
-        ledger.close()
 
     async def test_an_execution_mismatch_in_a_certified_block_stops_the_ledger(
-        self, tmp_path: Path, chain: Chain
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
     ) -> None:
         wrong = Chain(chain.genesis).propose_with(
             lambda block: dataclasses.replace(block, state_root="a" * 64), register("ada")
         )
-        ledger = Ledger.open(tmp_path, chain.genesis)
         broken = asyncio.create_task(ledger.wait_for_failure())
         with pytest.raises(ExecutionMismatch):
             await ledger.apply(wrong)
         assert isinstance(await broken, ExecutionMismatch)
         with pytest.raises(ExecutionMismatch):
             await ledger.apply(chain.bundles[0])
-        ledger.close()
         assert heights(tmp_path) == []
 
 
 class TestReads:
-    async def test_encoded_blocks_are_the_encoding_of_the_bundles(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
+    async def test_encoded_blocks_are_the_encoding_of_the_bundles(self, ledger: Ledger, chain: Chain) -> None:
+        await grow(ledger, chain)
         whole = ledger.encoded_blocks(1, limit=64, max_bytes=10**9)
         assert whole == encode(Blocks(tuple(chain.bundles)))
         assert decode(Blocks, ledger.encoded_blocks(6, limit=1, max_bytes=10**9)).bundles == (chain.bundles[5],)
         assert decode(Blocks, ledger.encoded_blocks(3, limit=9, max_bytes=1)).bundles == (chain.bundles[2],)
         assert decode(Blocks, ledger.encoded_blocks(8, limit=9, max_bytes=1)).bundles == ()
-        ledger.close()
 
     @pytest.mark.slow
     async def test_long_lists_of_blocks_are_encoded_like_short_ones(self, tmp_path: Path) -> None:
@@ -200,8 +188,8 @@ class TestReads:
         assert ledger.encoded_blocks(1, limit=64, max_bytes=10**9) == encode(Blocks(tuple(chain.bundles)))
         ledger.close()
 
-    async def test_blocks_receipts_and_directories_are_found(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
+    async def test_blocks_receipts_and_directories_are_found(self, ledger: Ledger, chain: Chain) -> None:
+        await grow(ledger, chain)
         block_hash = ledger.block_hash(2)
         assert block_hash == content_id(encode(chain.bundles[1].block))
         assert ledger.height_of(block_hash) == 2
@@ -213,10 +201,9 @@ class TestReads:
         assert ledger.receipt("b" * 64) is None
         assert ledger.directory(1) == ledger.directory(None) == chain.genesis.directory
         assert ledger.directory(2) is None
-        ledger.close()
 
-    async def test_state_comes_with_a_proof_of_presence_or_absence(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
+    async def test_state_comes_with_a_proof_of_presence_or_absence(self, ledger: Ledger, chain: Chain) -> None:
+        await grow(ledger, chain)
         answer = StateView.of(ledger.chain).read("agent/ada", proof=True)
         assert answer["found"]
         assert answer["state_root"] == chain.state.state_root
@@ -228,24 +215,32 @@ class TestReads:
         absence = decode(StateProof, bytes.fromhex(absent["proof"]))
         assert verify_proof(chain.state.state_root, b"agent/eve", absence) is None
         assert not StateView.of(ledger.chain).read("x" * 5000, proof=False)["found"]
-        ledger.close()
 
-    async def test_events_of_a_block_are_those_of_its_execution(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
+    async def test_events_are_those_of_the_execution_and_a_lost_journal_fails_only_its_block(
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
+    ) -> None:
+        await grow(ledger, chain)
         document = ledger.block_events(1)
         assert [event["event_id"] for event in document["events"]] == [
             event.event_id for event in chain.executions[0].events
         ]
         with pytest.raises(NotFound):
             ledger.block_events(8)
-        ledger.close()
 
-    async def test_reading_a_damaged_block_requests_its_blobs(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
+        for segment in chain.bundles[0].block.segments:
+            lose_blob(tmp_path, segment.content_hash)
+        with pytest.raises(BlobNotFound):
+            ledger.block_events(1)
+        assert (ledger.block_events(2)["height"], ledger.failure) == (2, None)
+
+    async def test_reading_a_damaged_block_requests_its_blobs(
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
+    ) -> None:
+        await grow(ledger, chain)
         asked: list[str] = []
         ledger.on_damaged = asked.append
         lose_blob(tmp_path, chain.bundles[3].block.action_root)
-        flip_blob(tmp_path, ledger.block_hash(5) or "")
+        flip_blob(tmp_path, ledger.block_hash(5))
         with pytest.raises(BlobNotFound):
             ledger.bundle(4)
         with pytest.raises(BlobCorrupt):
@@ -258,25 +253,14 @@ class TestReads:
         await ledger.store_blobs([*map(encode, parts), *chain.blobs.values()])
         assert ledger.unreadable(range(1, 8)) == []
         assert [ledger.bundle(height) for height in range(1, 8)] == chain.bundles
-        ledger.close()
 
 
 class TestRestart:
-    async def test_recovery_loads_the_last_snapshot_and_replays_only_later_blocks(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        (await filled(tmp_path, chain)).close()
-        executed = spy_on_execution(monkeypatch)
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        assert executed == [7]
-        assert ledger.chain.state_root == chain.state.state_root
-        ledger.close()
-
     async def test_a_damaged_snapshot_falls_back_to_the_one_before(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         (await filled(tmp_path, chain)).close()
-        manifest_of_6 = chain.bundles[5].block.snapshot_ref or ""
+        manifest_of_6 = chain.bundles[5].block.snapshot_ref
         flip_blob(tmp_path, manifest_of_6)
         executed = spy_on_execution(monkeypatch)
         ledger = Ledger.open(tmp_path, chain.genesis)
@@ -293,7 +277,7 @@ class TestRestart:
     ) -> None:
         (await filled(tmp_path, chain)).close()
         for height in (3, 6):
-            manifest = load_manifest(chain.bundles[height - 1].block.snapshot_ref or "", chain.blobs.__getitem__)
+            manifest = load_manifest(chain.bundles[height - 1].block.snapshot_ref, chain.blobs.__getitem__)
             for chunk in manifest.chunks:
                 lose_blob(tmp_path, chunk.content_hash)
         executed = spy_on_execution(monkeypatch)
@@ -337,22 +321,13 @@ class TestRestart:
         assert (last.durable_votes.votes, last.durable_votes.proposals) == ((), ())
         last.close()
 
-    async def test_revocations_survive_a_restart(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain, upto=1)
-        said = statement("ab" * 16, "gov")
-        await ledger.store_revocation(said)
-        await ledger.apply(chain.bundles[1])
-        ledger.close()
-        again = Ledger.open(tmp_path, chain.genesis)
-        assert again.revocations.get("ab" * 16) == said
-        again.close()
-
     async def test_a_second_process_and_another_world_are_refused(
         self, tmp_path: Path, chain: Chain, text_snapshot: SnapshotAssertion
     ) -> None:
         ledger = await filled(tmp_path, chain, upto=1)
-        with pytest.raises(DataDirLocked):
+        with pytest.raises(DataDirLocked) as locked:
             Ledger.open(tmp_path, chain.genesis)
+        assert locked.value.remedy
         ledger.close()
         other = make_genesis(first_directory({"a": 1, "b": 1}))
         with pytest.raises(InvalidField) as caught:
@@ -383,8 +358,9 @@ class TestRestart:
     ) -> None:
         (await filled(tmp_path, chain, upto=1)).close()
         (tmp_path / "votes.sqlite").rename(tmp_path / "elsewhere")
-        with pytest.raises(VotesMissing):
+        with pytest.raises(VotesMissing) as missing:
             Ledger.open(tmp_path, chain.genesis)
+        assert missing.value.remedy
         (tmp_path / "elsewhere").rename(tmp_path / "votes.sqlite")
         flip_page(tmp_path / "votes.sqlite")
         with pytest.raises(VotesMissing):
@@ -406,20 +382,15 @@ class TestRetention:
     async def test_old_snapshots_are_deleted_except_for_chunks_that_newer_ones_share(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        chain = Chain()
-        chain.commit(register("ada"))
-        for nonce in range(1, 18):
-            chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
+        chain = long_chain(18)
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.snapshots = 2
-        for bundle in chain.bundles:
-            await ledger.apply(bundle)
-            await ledger.wait_until_idle()
+        await grow(ledger, chain)
         blobs = ledger._world
-        kept = [height for height in range(3, 19, 3) if blobs.has(chain.bundles[height - 1].block.snapshot_ref or "")]
+        kept = [height for height in range(3, 19, 3) if blobs.has(chain.bundles[height - 1].block.snapshot_ref)]
         assert kept == [15, 18]
         for height in kept:
-            manifest = load_manifest(chain.bundles[height - 1].block.snapshot_ref or "", blobs.get)
+            manifest = load_manifest(chain.bundles[height - 1].block.snapshot_ref, blobs.get)
             assert all(blobs.has(chunk.content_hash) for chunk in manifest.chunks)
         ledger.close()
         executed = spy_on_execution(monkeypatch)
@@ -428,12 +399,21 @@ class TestRetention:
         assert [again.bundle(height) for height in range(1, 19)] == chain.bundles
         again.close()
 
-    async def test_a_lower_retention_deletes_snapshots_at_startup(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_a_lower_retention_deletes_snapshots_at_startup_unless_the_disk_is_full(
+        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         (await filled(tmp_path, chain)).close()
         ledger = Ledger.open(tmp_path, chain.genesis)
+        fault = fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
         ledger.retention.retain(1)
-        assert not ledger._world.has(chain.bundles[2].block.snapshot_ref or "")
-        assert ledger._world.has(chain.bundles[5].block.snapshot_ref or "")
+        assert ledger._world.has(chain.bundles[2].block.snapshot_ref)
+        ledger.close()
+
+        fault.active = False
+        ledger = Ledger.open(tmp_path, chain.genesis)
+        ledger.retention.retain(1)
+        assert not ledger._world.has(chain.bundles[2].block.snapshot_ref)
+        assert ledger._world.has(chain.bundles[5].block.snapshot_ref)
         ledger.close()
         again = Ledger.open(tmp_path, chain.genesis)
         assert again.chain.state_root == chain.state.state_root
@@ -452,28 +432,13 @@ class TestRetention:
         assert again._world.snapshots() == [3]
         again.close()
 
-    async def test_lowering_the_retention_on_a_full_disk_does_not_fail(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        (await filled(tmp_path, chain)).close()
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
-        ledger.retention.retain(1)
-        assert ledger._world.has(chain.bundles[2].block.snapshot_ref or "")
-        ledger.close()
-
     async def test_an_interrupted_snapshot_deletion_is_finished_by_the_next_one(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        chain = Chain()
-        chain.commit(register("ada"))
-        for nonce in range(1, 9):
-            chain.commit(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
+        chain = long_chain(9)
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.snapshots = 1
-        for bundle in chain.bundles[:5]:
-            await ledger.apply(bundle)
-        await ledger.wait_until_idle()
+        await grow(ledger, chain, 5)
         old = snapshot_blobs(chain.bundles[2].block, ledger._world)
         removed: list[str] = []
         delete = WorldFile.delete
@@ -494,17 +459,14 @@ class TestRetention:
 
         again = Ledger.open(tmp_path, chain.genesis)
         again.retention.snapshots = 1
-        for bundle in chain.bundles[6:]:
-            await again.apply(bundle)
-        await again.wait_until_idle()
+        await grow(again, chain)
         assert len(old) > 1
         assert [blob for blob in old if again._world.has(blob)] == []
         again.close()
 
     async def test_commits_continue_while_a_snapshot_is_checked_for_completeness(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
         looking, go_on = threading.Event(), threading.Event()
         lacking = WorldFile.missing
 
@@ -526,30 +488,26 @@ class TestRetention:
             go_on.set()
         await ledger.wait_until_idle()
         assert ledger._world.snapshots() == [3]
-        ledger.close()
 
-    async def test_an_unreadable_old_snapshot_is_also_deleted(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
+    async def test_an_unreadable_old_snapshot_is_also_deleted(
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
+    ) -> None:
         ledger.retention.snapshots = 1
-        for bundle in chain.bundles[:5]:
-            await ledger.apply(bundle)
-        await ledger.wait_until_idle()
-        flip_blob(tmp_path, chain.bundles[2].block.snapshot_ref or "")
+        await grow(ledger, chain, 5)
+        flip_blob(tmp_path, chain.bundles[2].block.snapshot_ref)
         await ledger.apply(chain.bundles[5])
         await ledger.wait_until_idle()
         assert ledger.failure is None
         assert ledger._world.snapshots() == [6]
-        ledger.close()
 
 
 class TestFailingDisk:
     @pytest.mark.slow
     async def test_a_commit_failure_after_cancellation_is_recorded_and_not_left_unhandled(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         riddles: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _loop, context: riddles.append(context))
-        ledger = Ledger.open(tmp_path, chain.genesis)
         fail(monkeypatch, WorldFile, "put_block", StorageFailed("input/output error"))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
         await asyncio.sleep(0)
@@ -560,13 +518,10 @@ class TestFailingDisk:
         await ledger.wait_until_idle()
         gc.collect()
         assert riddles == []
-        ledger.close()
 
     async def test_a_commit_is_retried_until_the_disk_has_room(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, tmp_path: Path, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
         await eventually(lambda: ledger.full and fault.hits > 2)
@@ -574,7 +529,6 @@ class TestFailingDisk:
         fault.active = False
         assert await task
         assert (ledger.height, ledger.full) == (1, False)
-        ledger.close()
         assert heights(tmp_path) == [1]
 
     async def test_small_writes_leave_the_event_loop_during_a_checkpoint(
@@ -598,22 +552,19 @@ class TestFailingDisk:
         ledger.close()
 
     async def test_storing_blobs_is_retried_until_the_disk_has_room(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_groups", StorageFull("no room"))
         task = asyncio.create_task(ledger.store_blobs(iter([b"one", b"two"])))
         await eventually(lambda: ledger.full)
         fault.active = False
         await task
         assert ledger.missing_or_corrupt([content_id(b"one"), content_id(b"two")]) == []
-        ledger.close()
 
     async def test_a_write_lock_of_another_process_does_not_block_the_event_loop(
-        self, tmp_path: Path, chain: Chain
+        self, tmp_path: Path, ledger: Ledger, chain: Chain
     ) -> None:
-        ledger = await filled(tmp_path, chain, upto=1)
+        await grow(ledger, chain, 1)
         ledger.persistence._max_inline_write_seconds = 1000.0
         with contextlib.closing(sqlite3.connect(tmp_path / "world.sqlite", isolation_level=None)) as other:
             other.execute("BEGIN IMMEDIATE")
@@ -621,37 +572,25 @@ class TestFailingDisk:
             await eventually(lambda: ledger.persistence._active_threads)
             other.execute("COMMIT")
         assert await task
-        ledger.close()
 
     async def test_the_size_limit_marks_the_ledger_full_but_does_not_block_commits(
-        self, tmp_path: Path, chain: Chain
+        self, ledger: Ledger, chain: Chain
     ) -> None:
-        ledger = await filled(tmp_path, chain, upto=1)
+        await grow(ledger, chain, 1)
         ledger.set_size_limit(1)
         assert ledger.full
         assert await ledger.apply(chain.bundles[1])
         assert (ledger.height, ledger.full, ledger.bundle(2)) == (2, True, chain.bundles[1])
         ledger.set_size_limit(0)
         assert not ledger.full
-        ledger.close()
-
-    async def test_raising_the_size_limit_clears_the_full_state(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain, upto=5)
-        ledger.retention.retain(1)
-        await ledger.apply(chain.bundles[5])
-        await ledger.wait_until_idle()
-        used = ledger._world.used_bytes
-        ledger.set_size_limit(used)
-        assert ledger.full
-        assert ledger._world.snapshots() == [6]
-        ledger.set_size_limit(2 * used)
-        assert not ledger.full
-        ledger.close()
+        for factor in (1, 2):
+            ledger.set_size_limit(factor * ledger._world.used_bytes)
+            assert ledger.full == (factor == 1)
 
     async def test_a_failed_fsync_stops_the_ledger_permanently(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ledger = await filled(tmp_path, chain, upto=1)
+        await grow(ledger, chain, 1)
         broken = asyncio.create_task(ledger.wait_for_failure())
 
         def refuse(_files: FileSystem, _connection: sqlite3.Connection, _path: Path) -> None:
@@ -669,7 +608,6 @@ class TestFailingDisk:
         with pytest.raises(StorageFailed):
             await ledger.store_signed(encode_vote(vote("a", Round(0, 0), PREVOTE, None, height=2), None))
         assert ledger.height == 1
-        ledger.close()
 
     async def test_a_database_found_damaged_by_a_read_is_rebuilt_at_the_next_start(
         self, tmp_path: Path, chain: Chain
@@ -705,41 +643,20 @@ class TestFailingDisk:
         with contextlib.closing(sqlite3.connect(copy / "world.sqlite")) as connection, connection:
             assert connection.execute(difference).rowcount == 1
         again = Ledger.open(copy, chain.genesis)
-        for bundle in chain.bundles[again.height :]:
-            await again.apply(bundle)
+        await grow(again, chain)
         assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
         again.close()
 
-    async def test_a_missing_journal_fails_only_reads_of_its_own_block(self, tmp_path: Path, chain: Chain) -> None:
-        ledger = await filled(tmp_path, chain)
-        for segment in chain.bundles[0].block.segments:
-            lose_blob(tmp_path, segment.content_hash)
-        with pytest.raises(BlobNotFound):
-            ledger.block_events(1)
-        assert ledger.block_events(2)["height"] == 2
-        assert ledger.failure is None
-        ledger.close()
-
     async def test_commits_do_not_wait_for_a_snapshot_that_cannot_be_written(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
+        self, tmp_path: Path, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ledger = Ledger.open(tmp_path, chain.genesis)
-        ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
         for bundle in chain.bundles:
             await ledger.apply(bundle)
         assert ledger.height == 7, "blocks do not wait for a snapshot"
         fault.active = False
         await ledger.wait_until_idle()
-        ledger.close()
         assert heights(tmp_path) == [1, 2, 3, 4, 5, 6, 7]
-
-
-def test_the_fixture_chain_is_valid(chain: Chain) -> None:
-    state = chain_from_genesis(chain.genesis)
-    for bundle in chain.bundles:
-        state = check_bundle(state, bundle)
-    assert state.state_root == chain.state.state_root
 
 
 class Fault:

@@ -98,12 +98,13 @@ def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_pat
 @pytest.mark.slow
 @pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long)])
 def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp_path: Path, stride: int) -> None:
+    expected = contents_of(intact)
     for writes in itertools.count(0, stride):
         folder = damaged_copy(intact, tmp_path / str(writes), "receipts")
         if not open_until_killed(folder, writes=writes):
             break
         DataDir.open(folder).close()
-        assert contents_of(folder) == contents_of(intact)
+        assert contents_of(folder) == expected
     assert writes > 20
 
 
@@ -256,12 +257,18 @@ def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
     assert ("blobs, which is a mount point" if call == "rmdir" else f"{name}: Device or resource busy") in caplog.text
 
 
-def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
+def test_files_of_the_user_are_kept_and_their_directory_is_reported_once(
+    legacy: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
     own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/lost+found")]
     for path in own:
         path.touch()
-    DataDir.open(legacy).close()
+    for _ in range(2):
+        DataDir.open(legacy).close()
     assert [path for path in own if not path.exists()] == []
+    reports = [record for record in caplog.records if "cannot delete" in record.message and "blobs" in record.message]
+    assert [record.levelname for record in reports] == ["WARNING"]
 
 
 def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
@@ -287,14 +294,6 @@ def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
     done = subprocess.run([*command, "--output", "json"], capture_output=True, text=True, timeout=120, check=True)
     notices = [notice for notice in json.loads(done.stdout)["notices"] if "format 2" in notice]
     assert [notice.split()[0] for notice in notices] == [str(data) for data in sorted(world.glob("nodes/*/data"))] != []
-
-
-def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplog: pytest.LogCaptureFixture) -> None:
-    (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
-    for _ in range(2):
-        DataDir.open(legacy).close()
-    assert [record.levelname for record in caplog.records if "cannot delete" in record.message] == ["WARNING"]
-    assert (legacy / "blobs" / "lost+found").is_dir()
 
 
 def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:

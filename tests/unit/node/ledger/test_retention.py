@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -129,18 +130,6 @@ async def test_a_pinned_block_is_not_deleted(tmp_path: Path, chain: Chain) -> No
     assert (await asyncio.to_thread(check, tmp_path)).is_intact
 
 
-@pytest.mark.slow
-async def test_a_node_that_stops_keeping_the_history_deletes_it(tmp_path: Path, chain: Chain) -> None:
-    ledger = opened(tmp_path, chain, keeps_history=True)
-    await grow(ledger, chain, 30)
-    assert ledger.first_height == 1
-    ledger.close()
-    again = opened(tmp_path, chain)
-    await grow(again, chain)
-    assert again.first_height > 30
-    again.close()
-
-
 async def add_history(ledger: Ledger, chain: Chain, part: list[BlockBundle]) -> None:
     for bundle in part:
         wanted = needed_blobs(chain, bundle.block.height)
@@ -180,10 +169,17 @@ async def test_a_backfill_concurrent_with_pruning_leaves_no_gap(
 
 
 @pytest.mark.slow
-async def test_deleted_history_can_be_backfilled(tmp_path: Path, chain: Chain) -> None:
+async def test_a_node_that_stops_keeping_the_history_deletes_it_and_can_backfill_it(
+    tmp_path: Path, chain: Chain
+) -> None:
+    with closing(opened(tmp_path, chain, keeps_history=True)) as ledger:
+        await grow(ledger, chain, 30)
+        assert ledger.first_height == 1
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain)
     first = ledger.first_height
+    assert first > 30
+
     for end in range(first, 1, -7):
         part = chain.bundles[max(0, end - 8) : end - 1]
         await add_history(ledger, chain, part)

@@ -26,12 +26,9 @@ from agentworld_node.maintenance.repair import repair
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, manifest
 from tests.unit.core.world.modules.test_rows import ROLLBACK, write_row
 from tests.unit.node.api.test_subscribers import count_reads, search_blocks
-from tests.unit.node.conftest import alone
 from tests.unit.node.material import WORLD, signer
 from tests.unit.node.running import MemoryWorld, RunningNode
 from tests.waiting import eventually
-
-__all__ = ["alone"]
 
 ROWS = (
     "points/1",
@@ -144,21 +141,23 @@ async def test_an_old_directory_gets_its_index_in_the_background(alone, running,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("wanted", "damage"),
-    [
-        (EventFilter(row="points/9"), "DELETE FROM blocks"),
-        (EVERYTHING, "DELETE FROM blocks"),
-        (EVERYTHING, "UPDATE blocks SET hash = (SELECT hash FROM blocks WHERE height = 6)"),
-    ],
-    ids=["missing, without a match", "missing", "replaced"],
-)
-async def test_the_index_does_not_hide_a_missing_block(running, wanted: EventFilter, damage: str) -> None:
+async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_one(running) -> None:
     folder, height = running.node.config.data_folder, running.height
     await running.stop()
-    change_database(folder, f"{damage} WHERE height = 5")
-    with pytest.raises(NotFound, match="block not found"):
-        await read_directory(folder, wanted, range(1, height + 1))
+    replacement = "UPDATE blocks SET hash = (SELECT hash FROM blocks WHERE height = 6)"
+    for damage, filters in (
+        (replacement, [EVERYTHING]),
+        ("DELETE FROM blocks", [EVERYTHING, EventFilter(row="points/9")]),
+    ):
+        change_database(folder, f"{damage} WHERE height = 5")
+        for wanted in filters:
+            with pytest.raises(NotFound, match="block not found"):
+                await read_directory(folder, wanted, range(1, height + 1))
+
+    change_database(folder, "DELETE FROM blocks WHERE height > 3")  # as a release does that does not know the index
+    with closing(sqlite3.connect(Path(folder, "world.sqlite"))) as database:
+        for table in ("kinds", "agents", "changes"):
+            assert database.execute(f"SELECT height FROM {table}").fetchall() == [(1,), (2,), (3,)]
 
 
 @pytest.mark.slow
@@ -181,13 +180,3 @@ async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(runnin
         assert report.before.index_problems == (f"the event index omits events of block {changed}",)
         assert report.after.is_intact
         await check_answers(running, blocks, is_running=False)
-
-
-@pytest.mark.slow
-async def test_a_release_that_does_not_know_the_index_leaves_no_entry_of_a_deleted_block(running) -> None:
-    folder = running.node.config.data_folder
-    await running.stop()
-    change_database(folder, "DELETE FROM blocks WHERE height > 3")
-    with closing(sqlite3.connect(Path(folder, "world.sqlite"))) as database:
-        for table in ("kinds", "agents", "changes"):
-            assert database.execute(f"SELECT height FROM {table}").fetchall() == [(1,), (2,), (3,)]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -20,6 +18,7 @@ from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.repair import RepairReport, repair
 from agentworld_node.storage.errors import WorldFileDamaged
+from tests.unit.client.scripted import scripted
 from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.maintenance.data_dirs import begin_at, change, contents, files_below, needed_blobs, sign_for
@@ -148,17 +147,6 @@ async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
     Ledger.open(folder, chain.genesis).close()
 
 
-@asynccontextmanager
-async def gateway(serve) -> AsyncIterator[str]:
-    app = web.Application()
-    app.add_routes([web.get("/v1/blobs/{hash}", serve)])
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    yield f"http://127.0.0.1:{runner.addresses[0][1]}"
-    await runner.cleanup()
-
-
 async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(
     folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -168,12 +156,12 @@ async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(
         lose_blob(folder, name)
 
     async def serve(request: web.Request) -> web.Response:
-        name = request.match_info["hash"]
+        name = request.path.removeprefix("/v1/blobs/")
         if name == absent:
             return web.json_response({"error": {"code": "blob_not_found", "message": "no such blob"}}, status=404)
         return web.Response(body=b"something else" if name == lied else chain.blobs[name])
 
-    async with gateway(serve) as url, open_source(url) as source:
+    async with scripted(serve) as gateway, open_source(url := gateway.url) as source:
         report = await repair(folder, sources={url: source})
     assert report.mended == {url: 1, "execution": 2}
     (note,) = report.notes
@@ -191,7 +179,7 @@ async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, c
         asked.append(request.path)
         return web.json_response({"error": {"code": "forbidden", "message": "not for you"}}, status=403)
 
-    async with gateway(serve) as url, open_source(url) as source:
+    async with scripted(serve) as gateway, open_source(url := gateway.url) as source:
         report = await repair(folder, sources={url: source})
     assert (len(asked), len(report.notes)) == (1, 1)
     assert_as_before(report, folder, before, chain)

@@ -179,7 +179,7 @@ async def test_a_founding_request_returns_the_genesis(it: Rig) -> None:
 async def test_a_draft_offered_to_one_node_is_listed_by_the_others(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    async with memory_world(material.Material(tmp_path)) as world:
+    async with memory_world(material.Material(tmp_path, validators=("v0", "v1"))) as world:
         documents = [material.next_epoch(world.material.genesis.directory), material.revocation(signer("a").key_id)]
         async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:
             for document in documents:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -25,7 +26,7 @@ from agentworld_util.clock import unix_ms
 from tests.scraping import scraped
 from tests.unit.core.membership import worlds
 from tests.unit.node.material import Material, registrations, revocation, settings_of, signer
-from tests.unit.node.rig import Rig, rig
+from tests.unit.node.rig import Rig
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.unit.node.sync.peer_sets import offer
 from tests.waiting import eventually
@@ -116,27 +117,22 @@ async def test_nodes_that_all_stalled_together_compare_again_and_resume(
 
 @pytest.mark.slow
 async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    it: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with rig(tmp_path) as it:
-        looks: list[float] = []
-        monkeypatch.setattr(it.network, "connected", lambda: looks.append(asyncio.get_running_loop().time()) or ())
-        comparer_of(it).start(it.tasks)
-        await asyncio.sleep(120)
-        since = [time - looks[0] for time in looks]
-        assert len([time for time in since if time < 1]) >= 20
-        assert len([time for time in since if time >= 60]) <= 150
+    looks: list[float] = []
+    monkeypatch.setattr(it.network, "connected", lambda: looks.append(asyncio.get_running_loop().time()) or ())
+    comparer_of(it).start(it.tasks)
+    await asyncio.sleep(120)
+    since = [time - looks[0] for time in looks]
+    assert len([time for time in since if time < 1]) >= 20
+    assert len([time for time in since if time >= 60]) <= 150
 
 
 @pytest.mark.slow
 async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
-
-        async def agree(_peer: str, _question: bytes) -> bytes:
-            return b""
-
-        liar.serve(protocol("compare_revocations"), agree)
+        liar.serve(protocol("compare_revocations"), AsyncMock(return_value=b""))
         await liar.start()
         node, *others = await world.start("v0", "v1", "v2")
         await eventually(node.node.revocations_synced.is_set)
@@ -144,7 +140,6 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
             await other.stop()
         await eventually(lambda: not node.node.revocations_synced.is_set())
         reason = node.node.health.not_ready()
-        assert reason is not None
         assert reason.startswith(NOT_COMPARED) or (node.network.connected() and not node.node.sync.has_peer_contact)
         await liar.stop()
 
@@ -153,77 +148,66 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
 async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path: Path, shorten) -> None:
     shorten(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
-        said = b""  # an empty answer means that the sets are equal
-
-        async def say(_peer: str, _question: bytes) -> bytes:
-            return said
-
+        say = AsyncMock(return_value=b"")  # an empty answer means that the sets are equal
         members = [world.network(name) for name in ("v1", "v2", "v3")]
         for member in members:
             member.serve(protocol("compare_revocations"), say)
             await member.start()
         (node,) = await world.start("v0")
         await eventually(node.node.revocations_synced.is_set)
-        said = b"garbage"
+        say.return_value = b"garbage"
         await eventually(lambda: not node.node.revocations_synced.is_set(), seconds=310, pause=1)
         assert node.node.health.not_ready()
-        said = b""
+        say.return_value = b""
         await eventually(node.node.revocations_synced.is_set)
         for member in members:
             await member.stop()
 
 
-async def test_each_member_is_compared_with_the_revocations_merged_so_far(tmp_path: Path) -> None:
+async def test_each_member_is_compared_with_the_revocations_merged_so_far(it: Rig) -> None:
     """Member a has the same set, b has one more revocation, c lacks that one, and an unknown signer impersonates d."""
     known, news, claimed = (worlds.signer(name).key_id for name in ("known", "news", "claimed"))
-    async with rig(tmp_path) as it:
-        comparer = comparer_of(it)
-        await comparer.revocations.store(worlds.statement(known, "gov"))
-        checkpoints = comparer._checkpoints
-        for name, key_ids in (("a", [known]), ("b", [known, news]), ("c", [known]), ("d", [claimed])):
-            statements = [worlds.statement(key_id, "gov") for key_id in key_ids]
-            offer(await it.peer(f"peer-{name}"), SharedRevocations, *statements)
-            said = RevocationCheckpoint("aurora", name, unix_ms(), len(key_ids), set_hash(key_ids), "", b"")
-            if name == "d":
-                with pytest.raises(Unauthorized):
-                    checkpoints.check(sign(said, worlds.signer("eve")), "peer-eve")
-            else:
-                await checkpoints.add(sign(said, worlds.signer(name)))
-        await comparer._compare_all(RevocationSpec())
-        found = {member.node_id: member.state for member in comparer.report.members}
-        assert found == {"a": "in_sync", "b": "diverged", "c": "diverged", "d": "rejected"}
-        assert comparer.report.merged == 1
-        assert it.keyring.revocations.key_ids == {known, news}
-        counted = scraped(comparer.metrics.page())[1]
-        assert {state: counted[f'agentworld_comparisons_total{{outcome="{state}"}}'] for state in found.values()} == {
-            "in_sync": 1,
-            "diverged": 2,
-            "rejected": 1,
-        }
-
-
-async def test_a_checkpoint_of_an_unknown_member_is_not_reported_as_refused(tmp_path: Path) -> None:
-    async with rig(tmp_path) as it:
-        checkpoints = comparer_of(it)._checkpoints
-        said = RevocationCheckpoint("aurora", "later", unix_ms(), 0, set_hash([]), "", b"")
-        with pytest.raises(AgentWorldError):
-            checkpoints.check(sign(said, worlds.signer("later")), "peer-later")
-        assert checkpoints.refused == set()
-
-
-async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(tmp_path: Path) -> None:
-    """An observer that starts from the genesis receives a checkpoint from a member that has since rotated its key."""
-    async with rig(tmp_path) as it:
-        checkpoints = comparer_of(it)._checkpoints
-        said = sign(RevocationCheckpoint("aurora", "a", unix_ms(), 0, set_hash([]), "", b""), worlds.signer("a-2"))
-        for checkpoints.is_caught_up, refused in ((lambda: False, set()), (lambda: True, {"a"})):
+    comparer = comparer_of(it)
+    await comparer.revocations.store(worlds.statement(known, "gov"))
+    checkpoints = comparer._checkpoints
+    for name, key_ids in (("a", [known]), ("b", [known, news]), ("c", [known]), ("d", [claimed])):
+        statements = [worlds.statement(key_id, "gov") for key_id in key_ids]
+        offer(await it.peer(f"peer-{name}"), SharedRevocations, *statements)
+        said = RevocationCheckpoint("aurora", name, unix_ms(), len(key_ids), set_hash(key_ids), "", b"")
+        if name == "d":
             with pytest.raises(Unauthorized):
-                checkpoints.check(said, "peer-a")
-            assert checkpoints.refused == refused
+                checkpoints.check(sign(said, worlds.signer("eve")), "peer-eve")
+        else:
+            await checkpoints.add(sign(said, worlds.signer(name)))
+    await comparer._compare_all(RevocationSpec())
+    found = {member.node_id: member.state for member in comparer.report.members}
+    assert found == {"a": "in_sync", "b": "diverged", "c": "diverged", "d": "rejected"}
+    assert comparer.report.merged == 1
+    assert it.keyring.revocations.key_ids == {known, news}
+    counted = scraped(comparer.metrics.page())[1]
+    assert {state: counted[f'agentworld_comparisons_total{{outcome="{state}"}}'] for state in found.values()} == {
+        "in_sync": 1,
+        "diverged": 2,
+        "rejected": 1,
+    }
+
+
+async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(it: Rig) -> None:
+    """An observer that starts from the genesis receives a checkpoint from a member that has since rotated its key."""
+    checkpoints = comparer_of(it)._checkpoints
+    said = sign(RevocationCheckpoint("aurora", "a", unix_ms(), 0, set_hash([]), "", b""), worlds.signer("a-2"))
+    for checkpoints.is_caught_up, refused in ((lambda: False, set()), (lambda: True, {"a"})):
+        with pytest.raises(Unauthorized):
+            checkpoints.check(said, "peer-a")
+        assert checkpoints.refused == refused
+    said = RevocationCheckpoint("aurora", "later", unix_ms(), 0, set_hash([]), "", b"")
+    with pytest.raises(AgentWorldError):
+        checkpoints.check(sign(said, worlds.signer("later")), "peer-later")
+    assert checkpoints.refused == {"a"}, "a member that this node does not know yet is not reported"
 
 
 @pytest.mark.slow
-async def test_the_report_lists_members_that_are_in_sync_and_members_that_diverged(tmp_path: Path) -> None:
+async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks_nothing(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world)
         await world.start()
@@ -238,6 +222,13 @@ async def test_the_report_lists_members_that_are_in_sync_and_members_that_diverg
         await eventually(lambda: report("v0") == (("v2", "v3"), ("v1",), (), ()))
         await eventually(lambda: report("v1")[1] == ("v0", "v2", "v3"))
         assert "a" * 32 not in nodes["v0"].keyring.revocations, "it proves nothing"
+
+        comparer, asked = nodes["v0"].revocation_comparer, asyncio.Event()
+        comparer.revocations.reconcile = lambda _peer_id: asked.set() or asyncio.Event().wait()
+        await eventually(asked.is_set)
+        announced = comparer.checkpoint_ms
+        await eventually(lambda: comparer.checkpoint_ms > announced)
+        assert nodes["v0"].revocations_synced.is_set()
 
 
 @pytest.mark.slow
@@ -275,27 +266,6 @@ async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path
         comparer = world.nodes["v0"].node.revocation_comparer
         await eventually(lambda: comparer.report.compared_ms)
         assert comparer.report.named("in_sync") == ("v1", "v2", "v3")
-
-
-@pytest.mark.slow
-async def test_a_stalled_comparison_blocks_neither_checkpoints_nor_voting(tmp_path: Path) -> None:
-    async with memory_world(Material(tmp_path), start=False) as world:
-        follow(world)
-        await world.start()
-        node = world.nodes["v0"].node
-        await eventually(lambda: node.revocation_comparer.report.compared_ms)
-        asked = asyncio.Event()
-
-        async def wait_for_ever(_peer_id: str) -> None:
-            asked.set()
-            await asyncio.Event().wait()
-
-        node.revocation_comparer.revocations.reconcile = wait_for_ever  # type: ignore[method-assign, assignment]
-        world.nodes["v1"].node.keyring.revocations.add(revocation("a" * 32))
-        await eventually(asked.is_set)
-        announced = node.revocation_comparer.checkpoint_ms
-        await eventually(lambda: node.revocation_comparer.checkpoint_ms > announced)
-        assert node.revocations_synced.is_set()
 
 
 @pytest.mark.slow

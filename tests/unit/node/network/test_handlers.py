@@ -1,12 +1,13 @@
 """Request handlers: one reply per request, bounded concurrency, error codes, cancellation and shutdown."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
 from agentworld_core.errors import NotFound
 from agentworld_node.network.handlers import Counters, Reply, Server
-from agentworld_node.network.interface import Limits, ProtocolUnavailable, RequestFailed, RequestHandler
+from agentworld_node.network.interface import Limits, ProtocolUnavailable, RequestFailed
 
 
 class Calls:
@@ -46,25 +47,14 @@ async def test_an_unknown_protocol_is_distinguished_from_a_handler_error() -> No
 
 async def test_last_registration_of_a_protocol_wins() -> None:
     calls = Calls()
-
-    def answering(answer: bytes) -> RequestHandler:
-        async def handler(_peer_id: str, _payload: bytes) -> bytes:
-            return answer
-
-        return handler
-
-    calls.server.serve("/x", answering(b"first"))
-    calls.server.serve("/x", answering(b"last"))
+    for answer in (b"first", b"last"):
+        calls.server.serve("/x", AsyncMock(return_value=answer))
     assert await calls.outcome() == "last"
 
 
 async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent() -> None:
     calls = Calls()
-
-    async def handler(_peer_id: str, _payload: bytes) -> bytes:
-        raise KeyError("secret")
-
-    calls.server.serve("/x", handler)
+    calls.server.serve("/x", AsyncMock(side_effect=KeyError("secret")))
     reply = await calls.start()
     assert b"secret" not in reply.body
     assert calls.counters.snapshot()["handler_errors"] == 1
@@ -72,22 +62,13 @@ async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent() 
 
 async def test_an_oversized_response_is_refused_by_the_server() -> None:
     calls = Calls(Limits(request_bytes=10))
-
-    async def handler(_peer_id: str, _payload: bytes) -> bytes:
-        return bytes(11)
-
-    calls.server.serve("/x", handler)
+    calls.server.serve("/x", AsyncMock(return_value=bytes(11)))
     assert await calls.outcome() == "too_large"
 
 
 async def test_a_hanging_handler_times_out() -> None:
     calls = Calls(Limits(serve_seconds=0.01))
-
-    async def handler(_peer_id: str, _payload: bytes) -> bytes:
-        await asyncio.Event().wait()
-        return b""
-
-    calls.server.serve("/x", handler)
+    calls.server.serve("/x", lambda *_: asyncio.Event().wait())
     assert await calls.outcome() == "timed_out"
 
 
@@ -112,11 +93,7 @@ async def test_concurrent_requests_are_limited_per_peer_and_in_total() -> None:
 
 async def test_a_request_cancelled_before_it_starts_frees_its_slot() -> None:
     calls = Calls(Limits(serve_per_peer=1))
-
-    async def handler(_peer_id: str, _payload: bytes) -> bytes:
-        return b"done"
-
-    calls.server.serve("/x", handler)
+    calls.server.serve("/x", AsyncMock(return_value=b"done"))
     given_up = calls.start()
     calls.give_up()
     assert not (await given_up).ok

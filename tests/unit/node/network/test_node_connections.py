@@ -7,13 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core.codec import encode
-from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
-from agentworld_core.signing import add_signature
 from agentworld_node.node import Node
-from tests.unit.node.material import Material, peer_id, signer
+from tests.unit.node.material import Material, peer_id
 from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.test_defaults import commit_block, within
 
@@ -46,11 +43,7 @@ async def test_a_gateway_connects_to_its_validator_and_notices_when_it_freezes(t
 
 async def test_a_restored_party_becomes_ready_once_it_has_searched_for_its_original(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("a-0",), parameters=dataclasses.replace(NEW_WORLD, leaseless=True))
-    first, key = material.genesis.directory, signer("gov")
-    members = tuple(with_party_labels(member, governance=key.key_id, address="") for member in first.members)
-    directory = add_signature(dataclasses.replace(first, members=members, signatures=()), key)
-    genesis = add_signature(dataclasses.replace(material.genesis, directory=directory, signatures=()), key)
-    material.genesis_file.write_bytes(encode(genesis))
+    material.share_among_parties()
     material.write_settings({"instance": {"id": "b" * 32, "party": "a", "isRestored": True}})
     async with memory_world(material, start=False) as world:
         running = await start_with_tls(world, "a-0")

@@ -65,8 +65,11 @@ async def test_a_gateway_serves_reads_and_reports_the_stall_of_an_idle_world(fou
     gateway, leaked = four.nodes["g0"], signer("v3").key_id
     await four.nodes["v0"].node.membership.submit_revocation(revocation(leaked), force=True)
     await eventually(lambda: leaked in gateway.node.ledger.revocations)
-    await four.nodes["v2"].stop()
     await four.nodes["v3"].stop()
+    await asyncio.sleep(2 * GRACE_SECONDS)
+    assert await get(gateway.url, "/readyz") == (200, "ok\n"), "three validators are a quorum"
+    await four.commit("g0", registrations(1)[1])
+    await four.nodes["v2"].stop()
     await wait_for_outage(gateway)
     reason = "this node reaches validators with 2 of 4 votes, but a quorum needs 3 (unreachable: v2, v3)"
     assert await get(gateway.url, "/readyz") == (200, f"stalled: {reason}\n")
@@ -153,13 +156,6 @@ async def test_a_refusal_closes_the_connection_unless_an_earlier_action_waits_th
                 assert (response.status, response.headers["Retry-After"]) == (503, "1")
                 assert (response.headers.get("Connection") == "close") is may_move
                 assert ("reason" in (await response.json())["error"]) is may_move
-
-
-async def test_an_idle_world_without_one_of_four_validators_has_no_outage(four: MemoryWorld) -> None:
-    await four.nodes["v3"].stop()
-    await asyncio.sleep(3 * GRACE_SECONDS)
-    assert await get(four.nodes["g0"].url, "/readyz") == (200, "ok\n")
-    assert not (await four.nodes["g0"].node.gateway.submit(registrations(1)[1]))[0].duplicate
 
 
 async def test_a_gateway_that_restarts_in_an_outage_serves_the_blocks_on_its_disk(single: MemoryWorld) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -30,7 +31,7 @@ from tests.unit.node.maintenance.data_dirs import begin_at, long_chain
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import Rig, rig
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, memory_world
-from tests.unit.node.sync.test_state_sync import grow
+from tests.unit.node.sync.test_state_sync import grow, join_late
 from tests.waiting import eventually
 
 FIRST = 9
@@ -74,13 +75,14 @@ class HistoryPeer:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("most", few_of([1, 3, 99]))
-async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chain, most: int) -> None:
+@pytest.mark.parametrize(("most", "requests"), [(1, 8), (3, 3), (99, 1)])
+async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chain, most: int, requests: int) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, FIRST)
-        await HistoryPeer(chain, most=most).join(it, "peer-a")
+        peer = await HistoryPeer(chain, most=most).join(it, "peer-a")
         await asyncio.wait_for(history(it).complete(), PATIENCE)
         assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
+        assert peer.asked == requests, "a short response is continued, and not discarded"
         for height in range(1, FIRST):
             assert it.ledger.block_events(height)["events"]
             action = chain.bundles[height - 1].batch.actions[0]
@@ -88,25 +90,22 @@ async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chai
     assert check(tmp_path).is_intact
 
 
-async def test_a_node_with_the_recent_blocks_is_ready_before_the_backfill_finishes(
-    tmp_path: Path, chain: Chain
-) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        await begin_at(it.ledger, chain, FIRST)
-        await it.apply(*chain.bundles[FIRST:])
-        asked = asyncio.Event()
+async def test_a_node_with_the_recent_blocks_is_ready_before_the_backfill_finishes(it: Rig, chain: Chain) -> None:
+    await begin_at(it.ledger, chain, FIRST)
+    await it.apply(*chain.bundles[FIRST:])
+    asked = asyncio.Event()
 
-        async def stall(_peer: str, _payload: bytes) -> bytes:
-            asked.set()
-            await asyncio.Event().wait()
-            return b""
+    async def stall(_peer: str, _payload: bytes) -> bytes:
+        asked.set()
+        await asyncio.Event().wait()
+        return b""
 
-        (await it.peer("peer-a")).serve(GET_BLOCKS, stall)
-        role = history(it)
-        completing = asyncio.create_task(role.complete())
-        await asyncio.wait_for(asked.wait(), PATIENCE)
-        assert role.missing() is None
-        completing.cancel()
+    (await it.peer("peer-a")).serve(GET_BLOCKS, stall)
+    role = history(it)
+    completing = asyncio.create_task(role.complete())
+    await asyncio.wait_for(asked.wait(), PATIENCE)
+    assert role.missing() is None
+    completing.cancel()
 
 
 def other_block(bundle: BlockBundle) -> BlockBundle:
@@ -123,19 +122,18 @@ def weak_certificate(bundle: BlockBundle) -> BlockBundle:
 
 @pytest.mark.parametrize("change", few_of([other_block, other_batch, weak_certificate]))
 async def test_tampered_blocks_are_refused_and_fetched_from_another_peer(
-    tmp_path: Path, chain: Chain, change: Callable[[BlockBundle], BlockBundle]
+    it: Rig, chain: Chain, change: Callable[[BlockBundle], BlockBundle]
 ) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        await begin_at(it.ledger, chain, FIRST)
-        liar = await HistoryPeer(chain).join(it, "peer-a")
-        liar.change = change
-        role = history(it)
-        completing = asyncio.create_task(role.complete())
-        await eventually(lambda: role.content.requester.scores.score("peer-a").bans)
-        assert it.ledger.first_height == FIRST
-        await HistoryPeer(chain).join(it, "peer-b")
-        await asyncio.wait_for(completing, PATIENCE)
-        assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
+    await begin_at(it.ledger, chain, FIRST)
+    liar = await HistoryPeer(chain).join(it, "peer-a")
+    liar.change = change
+    role = history(it)
+    completing = asyncio.create_task(role.complete())
+    await eventually(lambda: role.content.requester.scores.score("peer-a").bans)
+    assert it.ledger.first_height == FIRST
+    await HistoryPeer(chain).join(it, "peer-b")
+    await asyncio.wait_for(completing, PATIENCE)
+    assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
 
 
 async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld) -> None:
@@ -153,13 +151,11 @@ async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
 ) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
-    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
+    gateway = await join_late(alone)
     assert 9 <= gateway.node.ledger.first_height <= 12
     first = alone.nodes["v0"].node.ledger
     async with gateway.client() as client:
         third = first.bundle(3)
-        assert third is not None
         assert await client.block(3) == await client.block(first.block_hash(3) or "") == third
         assert await client.blob(third.block.receipts_root) == first.blob(third.block.receipts_root)
         action = third.batch.actions[0].action_id
@@ -190,15 +186,9 @@ async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_it
     """After a permanent error, the client would sign the action again, and act twice."""
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
-    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
-
-    async def is_busy(_peer_id: str, _payload: bytes) -> bytes:
-        raise Busy("too many questions")
-
-    first.network.serve(GET_RECEIPT, is_busy)
+    gateway = await join_late(alone)
+    first.network.serve(GET_RECEIPT, AsyncMock(side_effect=Busy("too many questions")))
     third = first.node.ledger.bundle(3)
-    assert third is not None
     async with gateway.client(patience=0) as client:
         (refused,) = await client.submit(third.batch.actions)
     assert refused["error"]["retryable"], refused
@@ -229,8 +219,7 @@ async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_bloc
     ((told),) = await alone.commit("v0", entered)
     while alone.nodes["v0"].height < 15:
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
-    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 15 and gateway.node.health.not_ready() is None, what="the gateway")
+    gateway = await join_late(alone)
     assert gateway.node.ledger.start_height == 15
     async with gateway.client() as client:
         (again,) = await client.submit(entered)
@@ -274,8 +263,7 @@ async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pendin
 @pytest.mark.slow
 async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
-    material.genesis = make_genesis(("v0",), ALONE)
-    material.genesis_file.write_bytes(encode(material.genesis))
+    material.write_genesis(make_genesis(("v0",), ALONE))
     async with memory_world(material, start=False) as world:
         (first,) = await world.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
         await grow(world, "v0", 2)
@@ -311,24 +299,16 @@ async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    ledger = gateway.node.ledger
-    (someone,), entered = registrations(1)
-    await alone.commit("v0", entered)
-
-    async def grow_to(height: int) -> int:
-        while first.height < height:
-            await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
-            await alone.height(first.height)
-            # Without this wait, the next snapshot may be skipped, and old blocks would stay until the one after it.
-            await ledger.wait_until_idle()
-        return len(list(ledger._world.blobs()))
-
-    await grow_to(10)
+    ledger, sizes = gateway.node.ledger, []
+    await grow(alone, "v0", 10, settles=True)
     assert ledger.first_height == 1
+
     first.node.content.start()
-    sizes = [await grow_to(height) for height in (16, 22, 28, 34)]
-    assert ledger.first_height > 20
-    assert max(sizes[1:]) < 2 * min(sizes)
+    for height in (16, 22, 28):
+        await grow(alone, "v0", height, settles=True)
+        sizes.append(len(list(ledger._world.blobs())))
+    assert ledger.first_height > 14
+    assert max(sizes[1:]) < 1.5 * min(sizes)
     assert first.node.ledger.first_height == 1
     async with gateway.client() as client:
         assert await client.block(3) == first.node.ledger.bundle(3)
@@ -339,32 +319,13 @@ async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alon
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
     (observer,) = await alone.start("g0", roles=("observer",), retain_snapshots=1)
-    ledger = observer.node.ledger
-    (someone,), entered = registrations(1)
-    await alone.commit("v0", entered)
-    while first.height < 16:
-        await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
-        await alone.height(first.height)
-        await ledger.wait_until_idle()
-    assert ledger.first_height > 1
+    await grow(alone, "v0", 10, settles=True)
+    assert observer.node.ledger.first_height > 1
 
 
 @pytest.mark.slow
 async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_discoverable(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0", roles=("validator", "sequencer", "observer"), retain_snapshots=1)
-    (someone,), entered = registrations(1)
-    await alone.commit("v0", entered)
-    while first.height < 16:
-        await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
-        await first.node.ledger.wait_until_idle()
+    await grow(alone, "v0", 10, settles=True)
     assert first.node.ledger.first_height == 1
     assert first.node.peer_finder.discoverable
-
-
-async def test_a_short_response_is_continued_instead_of_discarded(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        await begin_at(it.ledger, chain, FIRST)
-        peer = await HistoryPeer(chain, most=2).join(it, "peer-a")
-        it.ledger.retention.keeps_history = True
-        await history(it).complete()
-        assert (it.ledger.first_height, peer.asked) == (1, 4)

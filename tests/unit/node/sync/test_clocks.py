@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -132,14 +133,8 @@ async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(
 
 @pytest.mark.slow
 async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(world: MemoryWorld) -> None:
-    async def refuse(_peer_id: str, _question: bytes) -> bytes:
-        raise NotAvailable("this node is starting")
-
-    async def answer_nonsense(_peer_id: str, _question: bytes) -> bytes:
-        return b"noon"
-
-    world.nodes["v1"].network.serve(clocks.GET_TIME, refuse)
-    world.nodes["v2"].network.serve(clocks.GET_TIME, answer_nonsense)
+    world.nodes["v1"].network.serve(clocks.GET_TIME, AsyncMock(side_effect=NotAvailable("this node is starting")))
+    world.nodes["v2"].network.serve(clocks.GET_TIME, AsyncMock(return_value=b"noon"))
     await asyncio.sleep(clocks.MAX_AGE_MS / 1000)
     async with world.nodes["v0"].client() as client:
         status = NodeStatus.from_json(await client.status())

@@ -26,7 +26,7 @@ from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.material import Material
-from tests.unit.node.rig import ME, rig
+from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import PATIENCE, get, memory_world
 from tests.unit.node.sync.peer_sets import offer
 from tests.waiting import eventually
@@ -72,50 +72,47 @@ class TestEvidenceExchange:
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
 
-    async def test_invalid_gossiped_evidence_is_refused_and_its_sender_is_banned(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            it.evidence()
-            peer, other = await it.peer("peer-a"), await it.peer("peer-b")
-            unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
-            forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
-            for bad in (encode(unknown), encode(forged)):
-                await peer.publish(TOPIC, bad)
-            await other.publish(TOPIC, b"garbage")
-            accuser, honest_vote = await it.peer("peer-d"), of().first
-            await accuser.publish(TOPIC, encode(Equivocation(first=honest_vote, second=honest_vote)))
-            await eventually(lambda: sum(it.refused("consensus.evidence").values()) == 4)
-            await accuser.publish(TOPIC, encode(of()))
-            assert len(it.ledger.evidence) == 0
-            await peer.publish(TOPIC, encode(of()))
-            third = await it.peer("peer-c")
-            await third.publish(TOPIC, encode(of("c")))
-            await eventually(lambda: len(it.ledger.evidence) == 1)
-            assert it.ledger.evidence.get(evidence_id(of("c"))), "who told a lie is not heard for a while"
+    async def test_invalid_gossiped_evidence_is_refused_and_its_sender_is_banned(self, it: Rig) -> None:
+        it.evidence()
+        peer, other = await it.peer("peer-a"), await it.peer("peer-b")
+        unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
+        forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
+        for bad in (encode(unknown), encode(forged)):
+            await peer.publish(TOPIC, bad)
+        await other.publish(TOPIC, b"garbage")
+        accuser, honest_vote = await it.peer("peer-d"), of().first
+        await accuser.publish(TOPIC, encode(Equivocation(first=honest_vote, second=honest_vote)))
+        await eventually(lambda: sum(it.refused("consensus.evidence").values()) == 4)
+        await accuser.publish(TOPIC, encode(of()))
+        assert len(it.ledger.evidence) == 0
+        await peer.publish(TOPIC, encode(of()))
+        third = await it.peer("peer-c")
+        await third.publish(TOPIC, encode(of("c")))
+        await eventually(lambda: len(it.ledger.evidence) == 1)
+        assert it.ledger.evidence.get(evidence_id(of("c"))), "who told a lie is not heard for a while"
 
-    async def test_only_verified_evidence_is_relayed(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            role = it.evidence()
-            forged = dataclasses.replace(of(), second=dataclasses.replace(of().second, signature=bytes(64)))
-            unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
-            assert [role._on_gossip("peer-a", encode(item)) for item in (unknown, of())] == [False, True]
-            await eventually(lambda: len(it.ledger.evidence) == 1)
-            assert role._on_gossip("peer-b", encode(of()))
-            assert not role._on_gossip("peer-b", encode(forged)), "a proof of this offence is known, but not this one"
-            messages = (encode(dataclasses.replace(forged, first=of("c").first)), b"garbage")
-            assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
+    async def test_only_verified_evidence_is_relayed(self, it: Rig) -> None:
+        role = it.evidence()
+        forged = dataclasses.replace(of(), second=dataclasses.replace(of().second, signature=bytes(64)))
+        unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
+        assert [role._on_gossip("peer-a", encode(item)) for item in (unknown, of())] == [False, True]
+        await eventually(lambda: len(it.ledger.evidence) == 1)
+        assert role._on_gossip("peer-b", encode(of()))
+        assert not role._on_gossip("peer-b", encode(forged)), "a proof of this offence is known, but not this one"
+        messages = (encode(dataclasses.replace(forged, first=of("c").first)), b"garbage")
+        assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
     @pytest.mark.slow
-    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, tmp_path: Path) -> None:
-        async with rig(tmp_path) as it:
-            peer = await it.peer("peer-a")
-            forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
-            offer(peer, SharedEvidence, forged, of("c"))
-            it.evidence()
-            await eventually(lambda: len(it.ledger.evidence) == 1)
-            assert it.ledger.evidence.get(evidence_id(of("c")))
-            await eventually(lambda: it.refused("compare_evidence"))
-            mine = encode(CompareSet(digest=it.ledger.evidence.hash, known_cells=0, wanted=b""))
-            assert await peer.request(ME, protocol("compare_evidence"), mine, timeout=PATIENCE) == b""
+    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, it: Rig) -> None:
+        peer = await it.peer("peer-a")
+        forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
+        offer(peer, SharedEvidence, forged, of("c"))
+        it.evidence()
+        await eventually(lambda: len(it.ledger.evidence) == 1)
+        assert it.ledger.evidence.get(evidence_id(of("c")))
+        await eventually(lambda: it.refused("compare_evidence"))
+        mine = encode(CompareSet(digest=it.ledger.evidence.hash, known_cells=0, wanted=b""))
+        assert await peer.request(ME, protocol("compare_evidence"), mine, timeout=PATIENCE) == b""
 
 
 class TestApiAndCli:

@@ -22,7 +22,7 @@ from agentworld_node.sync.history_search import FIND_BLOCKS, GET_ACTIVITY
 from tests.unit.node.api.test_server import Http
 from tests.unit.node.material import peer_id
 from tests.unit.node.running import MemoryWorld
-from tests.unit.node.sync.test_state_sync import grow
+from tests.unit.node.sync.test_state_sync import grow, join_late
 from tests.waiting import eventually
 
 RARE = "/v1/events?kind=agent.registered"
@@ -52,8 +52,7 @@ class Pair:
 async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
     await alone.start("v0")
     await grow(alone, "v0", 13)
-    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
+    gateway = await join_late(alone)
     gateway.node.ledger.retention.first = 10
     async with aiohttp.ClientSession() as session:
         yield Pair(alone, session)

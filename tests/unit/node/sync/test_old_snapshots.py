@@ -14,7 +14,7 @@ from agentworld_node.snapshots import replay as snapshot_builder
 from agentworld_node.snapshots.finder import FIND_SNAPSHOT
 from tests.unit.node.ledger.test_kept_snapshots import every_other_snapshot, remove_kept_snapshots
 from tests.unit.node.running import MemoryWorld, RunningNode
-from tests.unit.node.sync.test_state_sync import grow
+from tests.unit.node.sync.test_state_sync import grow, join_late
 from tests.waiting import eventually
 
 __all__ = ["every_other_snapshot"]
@@ -40,8 +40,7 @@ async def starts(running: RunningNode, *heights: int) -> list[int]:
 
 
 async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone: MemoryWorld, validator: RunningNode) -> None:
-    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-    await eventually(lambda: gateway.height == 19 and gateway.node.health.not_ready() is None, what="the gateway")
+    gateway = await join_late(alone)
     assert gateway.node.ledger.first_height > 12
     for running in (validator, gateway):
         assert await starts(running, 5, 11, 17, 1000) == [0, 6, 12, 18]
@@ -62,7 +61,9 @@ async def test_backfilled_node_computes_the_old_snapshots(alone: MemoryWorld, ro
     assert [ledger.snapshot_before(height) for height in (11, 17)] == [6, 12]
 
 
-async def test_upgraded_node_computes_each_old_snapshot_once(alone: MemoryWorld, validator: RunningNode) -> None:
+async def test_upgraded_node_computes_each_old_snapshot_once_and_again_if_it_is_lost(
+    alone: MemoryWorld, validator: RunningNode
+) -> None:
     await alone.stop()
     remove_kept_snapshots(Path(validator.node.config.data_folder))
     replayed = []
@@ -79,6 +80,12 @@ async def test_upgraded_node_computes_each_old_snapshot_once(alone: MemoryWorld,
     assert replayed == [7, 9, 0]
     assert await starts(running, 11, 17) == [6, 12]
 
+    ledger._world.delete_for_rewrite(ledger._world.kept_blobs(12, 13))
+    assert await starts(running, 17) == [6]
+    assert ledger.unreadable([12]) == [], "no peer needs to have it"
+    await running.node.snapshot_builder.complete()
+    assert await starts(running, 17) == [12]
+
 
 @pytest.mark.usefixtures("every_other_snapshot")
 async def test_upgraded_node_computes_the_old_snapshots_in_the_background(alone: MemoryWorld) -> None:
@@ -90,12 +97,3 @@ async def test_upgraded_node_computes_the_old_snapshots_in_the_background(alone:
     assert await starts(running, 11) == [0]
     await eventually(lambda: running.node.ledger.snapshot_before(11) == 6, what="the old snapshot", pause=0.5)
     assert await starts(running, 11) == [6]
-
-
-async def test_scrub_has_a_lost_kept_snapshot_computed_again(validator: RunningNode) -> None:
-    ledger = validator.node.ledger
-    ledger._world.delete_for_rewrite(ledger._world.kept_blobs(12, 13))
-    assert await starts(validator, 17) == [6]
-    assert ledger.unreadable([12]) == [], "no peer needs to have it"
-    await validator.node.snapshot_builder.complete()
-    assert await starts(validator, 17) == [12]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -14,15 +13,9 @@ from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
-from tests.unit.node.rig import Rig, rig
+from tests.unit.node.rig import Rig
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
-
-
-@pytest.fixture
-async def it(tmp_path: Path) -> AsyncIterator[Rig]:
-    async with rig(tmp_path) as made:
-        yield made
 
 
 def in_step(presence: Presence) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -17,6 +16,7 @@ from agentworld_node.sync.blob_repair import BlobRepairer
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import register
 from tests.unit.node.ledger.test_retention import grow, opened
+from tests.unit.node.rig import background_tasks
 from tests.waiting import eventually
 
 
@@ -42,13 +42,9 @@ def start(tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch) -> Call
             ledger._world.delete([ledger.block(height).journal_ref for height in lose])
             ledger.find_damage = Mock(wraps=ledger.find_damage)
             repairer = BlobRepairer(ledger=ledger, content=Mock(store=AsyncMock(side_effect=NotFound("no peer"))))
-            before = asyncio.all_tasks()
-            async with asyncio.TaskGroup() as tasks:
+            async with background_tasks() as tasks:
                 repairer.start(tasks)
-                started = asyncio.all_tasks() - before
                 yield repairer
-                for task in started:
-                    task.cancel()
 
     return run
 

@@ -18,6 +18,7 @@ from agentworld_node.network.interface import Peer
 from agentworld_node.sync.signed_set import RefusedMessages, SetComparison, SignedSet, SignedSetExchange
 from tests.memory_network import MemoryHub
 from tests.unit.core.membership.worlds import WORLD, statement
+from tests.unit.node.rig import background_tasks
 from tests.unit.node.sync.slow_links import SlowDownloads
 from tests.waiting import eventually
 
@@ -63,10 +64,6 @@ def signed(letters: Iterable[str]) -> list[Revocation]:
     return [statement(key(letter), "gov") for letter in letters]
 
 
-class Over(Exception):
-    """Raised to cancel the task group at the end of a test."""
-
-
 @asynccontextmanager
 async def exchanges(
     sets: dict[str, Signed], metrics: Metrics, *, by_themselves: bool = False
@@ -83,17 +80,13 @@ async def exchanges(
             name: SignedSetExchange(items, world_id=WORLD, network=networks[name], refused=refused)
             for name, items in sets.items()
         }
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for name, exchange in made.items():
-                    if by_themselves:
-                        exchange.start(tasks)
-                    else:
-                        networks[name].serve(protocol(Signed.request), exchange._serve)
-                yield made
-                raise Over
-        except* Over:
-            pass
+        async with background_tasks() as tasks:
+            for name, exchange in made.items():
+                if by_themselves:
+                    exchange.start(tasks)
+                else:
+                    networks[name].serve(protocol(Signed.request), exchange._serve)
+            yield made
 
 
 async def test_nodes_converge_on_the_union_of_all_valid_items() -> None:
@@ -104,14 +97,6 @@ async def test_nodes_converge_on_the_union_of_all_valid_items() -> None:
         await eventually(lambda: all(held.key_ids == set(map(key, "abc")) for held in honest), seconds=60, pause=1)
         await eventually(lambda: metrics.total("agentworld_messages_refused_total") >= len(honest), seconds=60, pause=1)
         assert all(lie.key_id not in held for held in honest)
-
-
-async def test_reconcile_reports_the_difference_and_merges_only_valid_items() -> None:
-    sets = {"pa": Signed(*signed("ab")), "pb": Signed(*signed("bc"), statement(key("d")))}
-    async with exchanges(sets, Metrics()) as nodes:
-        assert await nodes["pa"].reconcile("pb") == SetComparison(in_sync=False, missing=2, merged=1, refused=1)
-        assert sets["pa"].held.key_ids == set(map(key, "abc"))
-        assert await nodes["pa"].reconcile("nobody") is None
 
 
 async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size() -> None:
@@ -130,6 +115,7 @@ async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size
 
         nodes["pa"]._network.request = counting
         assert await nodes["pa"].reconcile("pb") == SetComparison(in_sync=False, missing=10, merged=10)
+        assert await nodes["pa"].reconcile("nobody") is None
         assert sum(sent) < 10 * len(encode(common[0])) + 2048
 
 

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.access import AccessPolicy
 from agentworld_node.access_file import AccessFile
-from agentworld_node.network.interface import Network
 from agentworld_node.snapshots.recovery import recover_snapshot
 from agentworld_node.storage.errors import HistoryMissing
 from tests.unit.node.ledger.test_retention import is_stored_elsewhere
 from tests.unit.node.maintenance.data_dirs import files_below
-from tests.unit.node.material import identity, registrations
+from tests.unit.node.material import identity
 from tests.unit.node.running import MemoryWorld
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 from tests.unit.node.sync.test_state_sync import grow
@@ -47,11 +46,8 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
 async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     alone: MemoryWorld, lost: HistoryMissing, grown: int
 ) -> None:
-    (someone,), entered = registrations(1, prefix="y")
     if grown:
-        await alone.commit("v0", entered)
-    while alone.nodes["v0"].height < grown:
-        await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
+        await grow(alone, "v0", grown, prefix="y")
     config = alone.material.config("g0", roles=("gateway",))
     votes_file = Path(config.data_folder) / "votes.sqlite"
     votes = votes_file.read_bytes()
@@ -84,27 +80,8 @@ async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key
 
 
 @pytest.mark.slow
-async def test_recovery_follows_the_libp2p_setting_of_the_world(
-    alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    spoken = []
-
-    def network(_config: object, *, libp2p: Callable[[], bool]) -> Network:
-        spoken.append(libp2p())
-        return alone.network("g0")
-
-    monkeypatch.setattr("agentworld_node.snapshots.recovery.TlsNetwork", network)
-    await alone.nodes["v0"].stop()
-    for says in (True, False):
-        alone.material.write_settings({"network": {"libp2p": says}})
-        with pytest.raises(HistoryMissing):
-            await recover_snapshot(alone.material.config("g0", roles=("gateway",)), lost, timeout_seconds=0)
-    assert spoken == [True, False]
-
-
-@pytest.mark.slow
 async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchanged(
-    alone: MemoryWorld, lost: HistoryMissing, text_snapshot: SnapshotAssertion
+    alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
     config = alone.material.config("g0", roles=("gateway",))
     await alone.nodes["v0"].stop()
@@ -114,3 +91,12 @@ async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchan
     assert caught.value.remedy == text_snapshot
     assert f"store repair --node-data {config.data_folder}" in str(caught.value)
     assert files_below(Path(config.data_folder) / "log") == log
+
+    # Without a given network, the recovery creates one with the libp2p setting of the world.
+    create_network = Mock(side_effect=lambda *_, **__: alone.network("g0"))
+    monkeypatch.setattr("agentworld_node.snapshots.recovery.TlsNetwork", create_network)
+    for says in (True, False):
+        alone.material.write_settings({"network": {"libp2p": says}})
+        with pytest.raises(HistoryMissing):
+            await recover_snapshot(alone.material.config("g0", roles=("gateway",)), lost, timeout_seconds=0)
+        assert create_network.call_args.kwargs["libp2p"]() is says

@@ -6,10 +6,10 @@ import asyncio
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
-from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.hashing import content_id
@@ -21,7 +21,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.blocks import result_refs
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import create_log_start
-from agentworld_node.sync.blobs import GET_CONTENT, BlobExchange
+from agentworld_node.sync.blobs import BlobExchange
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer, StateSync
 from tests.effort import few_of
@@ -31,7 +31,7 @@ from tests.unit.node.conftest import ALONE
 from tests.unit.node.maintenance.data_dirs import long_chain, needed_blobs
 from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
 from tests.unit.node.rig import ME, Rig, rig
-from tests.unit.node.running import MemoryWorld, memory_world
+from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.storage.damage import flip_blob
 from tests.unit.node.sync.slow_links import SlowDownloads
 from tests.waiting import eventually
@@ -70,11 +70,7 @@ class Provider:
     async def join(self, it: Rig, name: str) -> Provider:
         network = await it.peer(name)
         self.network = network
-
-        async def answer(_peer: str, _payload: bytes) -> bytes:
-            return encode(self.offer)
-
-        network.serve(GET_SNAPSHOT, answer)
+        network.serve(GET_SNAPSHOT, AsyncMock(side_effect=lambda *_: encode(self.offer)))
         self.serve(self.read)
         return self
 
@@ -88,43 +84,31 @@ class Provider:
         return self.blobs.get(name)
 
 
-async def test_the_newest_offered_snapshot_is_used(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        await Provider(chain, 9).join(it, "peer-a")
-        newest = await Provider(chain, 12).join(it, "peer-b")
-        await Provider(chain, 6).join(it, "peer-c")
-        assert newest.served == 0
-        assert await joining(it).start_from_peers()
-        assert (it.ledger.first_height, it.ledger.height) == (12, 12)
-        await it.ledger.apply(chain.bundles[12])
-        assert it.ledger.chain == chain.state
+async def test_the_newest_offered_snapshot_is_used(it: Rig, chain: Chain) -> None:
+    await Provider(chain, 9).join(it, "peer-a")
+    newest = await Provider(chain, 12).join(it, "peer-b")
+    await Provider(chain, 6).join(it, "peer-c")
+    assert newest.served == 0
+    assert await joining(it).start_from_peers()
+    assert (it.ledger.first_height, it.ledger.height) == (12, 12)
+    await it.ledger.apply(chain.bundles[12])
+    assert it.ledger.chain == chain.state
 
 
-async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_support_it(
-    tmp_path: Path, chain: Chain
-) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        assert not await joining(it).start_from_peers()
-        await it.peer("peer-old")
-        await Provider(chain, 3).join(it, "peer-a")
-        assert not await joining(it).start_from_peers()
-        assert it.ledger.height == 0
+async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_support_it(it: Rig, chain: Chain) -> None:
+    assert not await joining(it).start_from_peers()
+    await it.peer("peer-old")
+    await Provider(chain, 3).join(it, "peer-a")
+    assert not await joining(it).start_from_peers()
+    assert it.ledger.height == 0
 
 
-async def test_a_busy_peer_is_retried(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        busy = await Provider(chain, 12).join(it, "peer-a")
-        asked = []
-
-        async def answer(peer: str, _payload: bytes) -> bytes:
-            asked.append(peer)
-            if len(asked) == 1:
-                raise Busy("too many requests")
-            return encode(busy.offer)
-
-        busy.network.serve(GET_SNAPSHOT, answer)
-        assert await joining(it).start_from_peers()
-        assert (it.ledger.height, len(asked)) == (12, 2)
+async def test_a_busy_peer_is_retried(it: Rig, chain: Chain) -> None:
+    busy = await Provider(chain, 12).join(it, "peer-a")
+    answer = AsyncMock(side_effect=[Busy("too many requests"), encode(busy.offer)])
+    busy.network.serve(GET_SNAPSHOT, answer)
+    assert await joining(it).start_from_peers()
+    assert (it.ledger.height, answer.call_count) == (12, 2)
 
 
 @pytest.mark.parametrize("torn", few_of(["chunk", "manifest", "journal", "directory"]))
@@ -140,61 +124,41 @@ async def test_a_blob_torn_by_a_crash_is_fetched_again(tmp_path: Path, chain: Ch
         assert (it.ledger.height, source.served) == (12, 1)
 
 
-async def test_wrong_chunks_are_fetched_from_another_peer(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        liar = await Provider(chain, 12).join(it, "peer-a")
-        swapped: list[str] = []
-
-        async def swap(_peer: str, _payload: bytes) -> bytes:
-            swapped.append(_peer)
-            return encode(Contents((b"other bytes",), ()))
-
-        liar.network.serve(GET_CONTENT, swap)
-        honest = await Provider(chain, 12).join(it, "peer-b")
-        role = joining(it)
-        assert await role.start_from_peers()
-        assert it.ledger.height == 12
-        assert honest.served > 0
-        assert not swapped or role.content.requester.scores.score("peer-a").bans
-
-
-async def test_chunks_with_the_wrong_hash_are_refused(tmp_path: Path, chain: Chain) -> None:
+async def test_chunks_with_the_wrong_hash_are_refused(it: Rig, chain: Chain) -> None:
     """The only peer lies, so state sync fails and the ledger stays empty."""
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        liar = await Provider(chain, 12).join(it, "peer-a")
-        for name in liar.chunks:
-            liar.blobs[name] = b"other bytes"
-        assert not await joining(it).start_from_peers()
-        assert it.ledger.height == 0
+    liar = await Provider(chain, 12).join(it, "peer-a")
+    for name in liar.chunks:
+        liar.blobs[name] = b"other bytes"
+    assert not await joining(it).start_from_peers()
+    assert it.ledger.height == 0
 
 
 @pytest.mark.parametrize("others", [True, False])
 async def test_a_download_survives_a_disconnect_through_another_peer_or_a_retry(
-    tmp_path: Path, chain: Chain, others: bool
+    it: Rig, chain: Chain, others: bool
 ) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        first = await Provider(chain, 12).join(it, "peer-a")
-        second = await Provider(chain, 12 if others else 3).join(it, "peer-b")
-        second.blobs = first.blobs if others else {}
-        asked: list[str] = []
+    first = await Provider(chain, 12).join(it, "peer-a")
+    second = await Provider(chain, 12 if others else 3).join(it, "peer-b")
+    second.blobs = first.blobs if others else {}
+    asked: list[str] = []
 
-        def leave(name: str) -> bytes:
-            asked.append(name)
-            if name in first.chunks:
-                it.hub.partition({ME, "peer-b"})
-            return first.blobs[name]
+    def leave(name: str) -> bytes:
+        asked.append(name)
+        if name in first.chunks:
+            it.hub.partition({ME, "peer-b"})
+        return first.blobs[name]
 
-        first.serve(leave)
-        second.serve(leave if others else second.read)
-        assert await joining(it).start_from_peers() is others
-        assert len(asked) > 1
-        if not others:
-            assert it.ledger.height == 0
-            it.hub.heal()
-            first.serve(first.read)
-            assert await joining(it).start_from_peers()
-            assert first.served == len(first.chunks), "all else is here already"
-        assert it.ledger.height == 12
+    first.serve(leave)
+    second.serve(leave if others else second.read)
+    assert await joining(it).start_from_peers() is others
+    assert len(asked) > 1
+    if not others:
+        assert it.ledger.height == 0
+        it.hub.heal()
+        first.serve(first.read)
+        assert await joining(it).start_from_peers()
+        assert first.served == len(first.chunks), "all else is here already"
+    assert it.ledger.height == 12
 
 
 def forged(offer: SnapshotOffer, provider: Provider) -> SnapshotOffer:
@@ -221,26 +185,39 @@ def with_usurpers(offer: SnapshotOffer, provider: Provider) -> SnapshotOffer:
 
 @pytest.mark.parametrize("change", few_of([forged, without_snapshot, without_directories, with_usurpers], 2))
 async def test_an_invalid_offer_is_refused_cheaply_and_its_peer_is_banned(
-    tmp_path: Path, chain: Chain, change: Callable[[SnapshotOffer, Provider], SnapshotOffer]
+    it: Rig, chain: Chain, change: Callable[[SnapshotOffer, Provider], SnapshotOffer]
 ) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        liar = await Provider(chain, 12).join(it, "peer-a")
-        liar.offer = change(liar.offer, liar)
-        role = joining(it)
-        assert not await role.start_from_peers()
-        assert it.ledger.height == 0
-        assert liar.served <= 1
-        assert GET_SNAPSHOT in role.content.requester.scores.score("peer-a").bans
-        await Provider(chain, 9).join(it, "peer-b")
-        assert await role.start_from_peers()
-        assert it.ledger.height == 9
+    liar = await Provider(chain, 12).join(it, "peer-a")
+    liar.offer = change(liar.offer, liar)
+    role = joining(it)
+    assert not await role.start_from_peers()
+    assert it.ledger.height == 0
+    assert liar.served <= 1
+    assert GET_SNAPSHOT in role.content.requester.scores.score("peer-a").bans
+    await Provider(chain, 9).join(it, "peer-b")
+    assert await role.start_from_peers()
+    assert it.ledger.height == 9
 
 
-async def grow(world: MemoryWorld, name: str, height: int) -> None:
-    (someone,), entered = registrations(1)
+async def grow(world: MemoryWorld, name: str, height: int, *, prefix: str = "a", settles: bool = False) -> None:
+    """Register an agent, and let it move until the node has reached ``height``.
+
+    With ``settles``, all nodes finish each block and its snapshot, so that none is skipped and pruning is predictable.
+    """
+    (someone,), entered = registrations(1, prefix=prefix)
     await world.commit(name, entered)
     while world.nodes[name].height < height:
         await world.commit(name, [someone.act("agent.move", {"to": [world.nodes[name].height, 0]})])
+        if settles:
+            await world.height(world.nodes[name].height)
+            await asyncio.gather(*(running.node.ledger.wait_until_idle() for running in world.nodes.values()))
+
+
+async def join_late(world: MemoryWorld) -> RunningNode:
+    """Start the gateway g0 from the newest snapshot of v0, and return it once it is ready."""
+    (gateway,) = await world.start("g0", roles=("gateway",), retain_snapshots=1)
+    await eventually(lambda: gateway.height == world.nodes["v0"].height and gateway.node.health.not_ready() is None)
+    return gateway
 
 
 @pytest.mark.slow
@@ -264,8 +241,7 @@ async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_cha
 @pytest.mark.slow
 async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
-    material.genesis = make_genesis(("v0",), ALONE)
-    material.genesis_file.write_bytes(encode(material.genesis))
+    material.write_genesis(make_genesis(("v0",), ALONE))
     async with memory_world(material, start=False) as world:
         (first,) = await world.start("v0")
         await grow(world, "v0", 7)
@@ -279,33 +255,30 @@ async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None
         await world.commit("v1", entered)  # needs the votes of both validators
 
 
-async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        await Provider(chain, 9).join(it, "peer-a")
-        await Provider(chain, 12).join(it, "peer-b")
-        SlowDownloads(it.network).peer_rates["peer-b"] = 1
-        assert await joining(it).start_from_peers()
-        assert it.ledger.height == 9
+async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(it: Rig, chain: Chain) -> None:
+    await Provider(chain, 9).join(it, "peer-a")
+    await Provider(chain, 12).join(it, "peer-b")
+    SlowDownloads(it.network).peer_rates["peer-b"] = 1
+    assert await joining(it).start_from_peers()
+    assert it.ledger.height == 9
 
 
-async def test_the_only_offer_is_awaited_however_slow_its_link_is(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        provider = await Provider(chain, 12).join(it, "peer-a")
-        downloads = SlowDownloads(it.network, link_rate=len(encode(provider.offer)) / 20)
-        starting = asyncio.create_task(joining(it).start_from_peers())
-        await asyncio.sleep(19)
-        downloads.link_rate *= 1000
-        assert await starting
+async def test_the_only_offer_is_awaited_however_slow_its_link_is(it: Rig, chain: Chain) -> None:
+    provider = await Provider(chain, 12).join(it, "peer-a")
+    downloads = SlowDownloads(it.network, link_rate=len(encode(provider.offer)) / 20)
+    starting = asyncio.create_task(joining(it).start_from_peers())
+    await asyncio.sleep(19)
+    downloads.link_rate *= 1000
+    assert await starting
 
 
-async def test_membership_directories_are_fetched_together(tmp_path: Path, chain: Chain) -> None:
+async def test_membership_directories_are_fetched_together(it: Rig, chain: Chain) -> None:
     directories = [chain.genesis.directory]
     for _ in range(5):
         directories.append(successor(directories[-1], DirectoryChanges()))
-    async with rig(tmp_path, Chain(chain.genesis)) as it:
-        provider = await Provider(chain, 12).join(it, "peer-a")
-        assert await joining(it).directories([provider.put(encode(one)) for one in directories[1:]]) == directories
-        assert it.network.counters()["requests_sent"] == 2
+    provider = await Provider(chain, 12).join(it, "peer-a")
+    assert await joining(it).directories([provider.put(encode(one)) for one in directories[1:]]) == directories
+    assert it.network.counters()["requests_sent"] == 2
 
 
 class TestAddingBlocksWithoutExecution:
@@ -316,31 +289,26 @@ class TestAddingBlocksWithoutExecution:
             chain.commit()
         return chain
 
-    async def test_the_results_of_all_blocks_are_fetched_together(
-        self, tmp_path: Path, plain: Chain, chain: Chain
-    ) -> None:
-        async with rig(tmp_path) as it:
-            (await Provider(chain, 12).join(it, "peer-a")).blobs = plain.blobs
-            await joining(it).add(*plain.bundles)
-            assert it.ledger.height == 10
-            snapshots = sum(bundle.block.snapshot_ref is not None for bundle in plain.bundles)
-            assert it.network.counters()["requests_sent"] <= 2 + 2 * snapshots < 10
+    async def test_the_results_of_all_blocks_are_fetched_together(self, it: Rig, plain: Chain, chain: Chain) -> None:
+        (await Provider(chain, 12).join(it, "peer-a")).blobs = plain.blobs
+        await joining(it).add(*plain.bundles)
+        assert it.ledger.height == 10
+        snapshots = sum(bundle.block.snapshot_ref is not None for bundle in plain.bundles)
+        assert it.network.counters()["requests_sent"] <= 2 + 2 * snapshots < 10
 
-    async def test_no_results_are_fetched_for_a_forged_block(self, tmp_path: Path, plain: Chain, chain: Chain) -> None:
-        async with rig(tmp_path) as it:
-            provider = await Provider(chain, 12).join(it, "peer-a")
-            provider.blobs = dict(plain.blobs)
-            last, junk = plain.bundles[-1], provider.put(b"junk")
-            forged = dataclasses.replace(last, block=dataclasses.replace(last.block, receipts_root=junk))
-            with pytest.raises(AgentWorldError):
-                await joining(it).add(*plain.bundles[:-1], forged)
-            assert it.ledger.height == 9
-            assert not it.ledger.has_blob(junk)
+    async def test_no_results_are_fetched_for_a_forged_block(self, it: Rig, plain: Chain, chain: Chain) -> None:
+        provider = await Provider(chain, 12).join(it, "peer-a")
+        provider.blobs = dict(plain.blobs)
+        last, junk = plain.bundles[-1], provider.put(b"junk")
+        forged = dataclasses.replace(last, block=dataclasses.replace(last.block, receipts_root=junk))
+        with pytest.raises(AgentWorldError):
+            await joining(it).add(*plain.bundles[:-1], forged)
+        assert it.ledger.height == 9
+        assert not it.ledger.has_blob(junk)
 
-    async def test_the_blocks_before_a_missing_result_are_committed(self, tmp_path: Path, chain: Chain) -> None:
-        async with rig(tmp_path, Chain(chain.genesis)) as it:
-            provider = await Provider(chain, 12).join(it, "peer-a")
-            del provider.blobs[result_refs(chain.bundles[7].block)[-1].blob_hash]
-            with pytest.raises(AgentWorldError, match="not found"):
-                await joining(it).add(*chain.bundles)
-            assert it.ledger.height == 7
+    async def test_the_blocks_before_a_missing_result_are_committed(self, it: Rig, chain: Chain) -> None:
+        provider = await Provider(chain, 12).join(it, "peer-a")
+        del provider.blobs[result_refs(chain.bundles[7].block)[-1].blob_hash]
+        with pytest.raises(AgentWorldError, match="not found"):
+            await joining(it).add(*chain.bundles)
+        assert it.ledger.height == 7

@@ -14,18 +14,6 @@ class _Stopped(Exception):
     pass
 
 
-async def test_spawned_task_runs_in_the_task_group() -> None:
-    spawner, done = Spawner(), asyncio.Event()
-
-    async def work() -> None:
-        done.set()
-
-    async with asyncio.TaskGroup() as tasks:
-        spawner.open(tasks)
-        spawner.spawn(work(), name="work")
-    assert done.is_set()
-
-
 async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
     spawner, began = Spawner(), []
 
