@@ -21,7 +21,6 @@ from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from agentworld_supervisor.ports import free_port
 from agentworld_util.files import write_atomically
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS
-from tests.socket_proxy import socket_proxy
 from tests.unit.client.governing import assign_key
 from tests.unit.node.material import WORLD, identity, now_ms
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
@@ -116,8 +115,8 @@ class Gate:
     running: RunningNode
     node: Node
 
-    def __init__(self, world: MemoryWorld, route: str, stack: AsyncExitStack, *, has_proxy: bool = False):
-        self.world, self.route, self._stack, self._has_proxy = world, route, stack, has_proxy
+    def __init__(self, world: MemoryWorld, route: str, stack: AsyncExitStack):
+        self.world, self.route, self._stack = world, route, stack
         self._folder = world.material.folder
         self._policy = AccessPolicy(internal_key=INTERNAL_KEY.secret, clients=ClientRules(tokens=GRANTS))
 
@@ -170,8 +169,6 @@ class Gate:
         """Return a client with a connection of its own. By default, it waits for commits."""
         session = await self._stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout()))
         url = self.running.url.replace("http", "https") if tls else self.running.url
-        if self._has_proxy and not tls:
-            url = (await self._stack.enter_async_context(socket_proxy(self.node.http_port))).url
         headers = (headers or {}) | ({"Authorization": f"Bearer {token}"} if token else {})
         options = {"headers": headers, "params": {"wait": "committed"} | query, "ssl": tls or True}
         if self.route == "http":
@@ -196,6 +193,6 @@ async def ask_over(route: str, running: RunningNode, action: ActionEnvelope) -> 
 
 
 @asynccontextmanager
-async def open_gate(world: MemoryWorld, route: str, *, has_proxy: bool = False) -> AsyncIterator[Gate]:
+async def open_gate(world: MemoryWorld, route: str) -> AsyncIterator[Gate]:
     async with AsyncExitStack() as stack:
-        yield Gate(world, route, stack, has_proxy=has_proxy)
+        yield Gate(world, route, stack)

@@ -29,14 +29,14 @@ from tests.unit.node.api.routes import (
     outcomes,
     ticket,
 )
-from tests.unit.node.api.test_client_memory import Clients, read_until
+from tests.unit.node.api.test_client_memory import Clients, clients, read_until
 from tests.unit.node.api.test_rate_limits import clock
 from tests.unit.node.api.test_submission import life, move
 from tests.unit.node.material import WORLD, agent, signer
 from tests.unit.node.running import get
 from tests.waiting import eventually
 
-__all__ = ["clock"]
+__all__ = ["clients", "clock"]
 
 
 @pytest.fixture
@@ -66,25 +66,21 @@ class TestHandshake:
         assert outcomes(results) == ["committed", "unauthorized"]
         assert not [text for text in offers if text in caplog.text]
 
-    @pytest.mark.parametrize(
-        ("headers", "is_allowed"),
-        [
+    async def test_another_website_cannot_open_a_socket(self, gate):
+        await gate.start()
+        for headers, is_allowed in [
             ({"Origin": "http://localhost:7", "Host": "localhost:7"}, True),
             ({"Origin": "https://World.example", "X-Forwarded-Host": "world.example:443, proxy"}, True),
             ({"Origin": "http://localhost:8", "Host": "localhost:7"}, False),
             ({"Origin": "https://site.invalid"}, False),
             ({"Origin": "null"}, False),
             ({"Origin": ""}, False),
-        ],
-    )
-    async def test_another_website_cannot_open_a_socket(self, gate, headers, is_allowed):
-        await gate.start()
-        (answer,) = await asyncio.gather(gate.open(headers=headers), return_exceptions=True)
-        assert isinstance(answer, SocketRoute) if is_allowed else answer.code == 403
+        ]:
+            (answer,) = await asyncio.gather(gate.open(headers=headers), return_exceptions=True)
+            assert isinstance(answer, SocketRoute) if is_allowed else answer.code == 403, headers
 
-    @pytest.mark.parametrize(
-        ("old", "new", "field"),
-        [
+    async def test_a_bad_handshake_gets_an_http_error(self, clients):
+        for old, new, field in [
             (b"Upgrade: websocket", b"X: y", "Upgrade"),
             (b"Version: 13", b"Version: 8", "Sec-WebSocket-Version"),
             (b"Connection: Upgrade", b"Connection: no-upgrade", "Upgrade"),
@@ -92,24 +88,17 @@ class TestHandshake:
             (b"socket HTTP", b"socket?wait=never HTTP", "wait"),
             (b"socket HTTP", b"socket?token=secret HTTP", "token"),
             (b"Host:", f"Sec-WebSocket-Protocol: {TOKEN_PREFIX}secret!\r\nHost:".encode(), "Sec-WebSocket-Protocol"),
-        ],
-    )
-    async def test_a_bad_handshake_gets_an_http_error(self, node, old, new, field):
-        clients = Clients(node)
-        try:
+        ]:
             answer = (await read_until(await clients.send(HANDSHAKE.replace(old, new)), b"}}")).decode()
-        finally:
-            clients.close()
-        assert answer.startswith("HTTP/1.1 400")
-        assert f'"field": "{field}"' in answer
-        assert "secret" not in answer
-        assert ("Sec-WebSocket-Version: 13\r\n" in answer) == (field == "Sec-WebSocket-Version")
+            assert answer.startswith("HTTP/1.1 400"), new
+            assert f'"field": "{field}"' in answer
+            assert "secret" not in answer
+            assert ("Sec-WebSocket-Version: 13\r\n" in answer) == (field == "Sec-WebSocket-Version")
 
 
 class TestFrames:
-    @pytest.mark.parametrize(
-        ("data", "code"),
-        [
+    async def test_the_close_code_names_the_problem_and_a_silent_peer_is_dropped(self, node, clients):
+        cases = [
             (masked_frame(b"hi", first=0x81), 1003),
             (masked_frame(b"\xff"), 1007),
             (masked_frame(bytes(80_000))[:20], 1009),
@@ -129,16 +118,12 @@ class TestFrames:
             *[(masked_frame(code.to_bytes(2), first=0x88), 1002) for code in (0, 1005, 1015, 2999, 5000)],
             (masked_frame((1000).to_bytes(2) + b"\xff", first=0x88), 1007),
             (b"\x82\xff" + (2**63).to_bytes(8), 1009),
-        ],
-        ids=lambda value: value if isinstance(value, int) else value[:2].hex(),
-    )
-    async def test_the_close_code_names_the_problem_and_a_silent_peer_is_dropped(self, node, data, code):
-        clients = Clients(node)
-        try:
-            answer = await read_until(await clients.send(HANDSHAKE + data), b"the end of the connection")
-        finally:
-            clients.close()
-        assert answer[answer.index(b"\x88") + 2 :].startswith(code.to_bytes(2))
+        ]
+        sockets = [await clients.send(HANDSHAKE + data) for data, _ in cases]
+        answers = [await read_until(client, b"the end of the connection") for client in sockets]
+        codes = [int.from_bytes(answer[answer.index(b"\x88") + 2 :][:2]) for answer in answers]
+        assert codes == [code for _, code in cases]
+        clients.close()
         await eventually(lambda: not node.server.connections.counted)
 
     @pytest.mark.parametrize(
@@ -149,21 +134,15 @@ class TestFrames:
     def test_a_long_reason_is_visibly_shortened(self, reason, sent):
         assert build_close_frame(1008, reason)[4:].decode() == sent
 
-    async def test_a_message_may_arrive_in_fragments_and_byte_by_byte(self, node):
-        (action,), clients = life(agent("ada")), Clients(node)
+    async def test_a_message_may_arrive_in_fragments_and_byte_by_byte(self, node, clients):
+        (action,), client = life(agent("ada")), await clients.send(HANDSHAKE)
         body = encode(action)
         data = masked_frame(body[:9], first=0x02) + masked_frame(b"there?", first=0x89)
-        data += masked_frame(body[9:], first=0x80)
-        try:
-            client = await clients.send(HANDSHAKE)
-            await read_until(client, b"\r\n\r\n")
-            for byte in data:
-                client.send(bytes([byte]))
-                await asyncio.sleep(0)
-            answer = await read_until(client, action.action_id.encode())
-        finally:
-            clients.close()
-        assert answer.startswith(b"\x8a\x06there?\x82")
+        await read_until(client, b"\r\n\r\n")
+        for byte in data + masked_frame(body[9:], first=0x80):
+            client.send(bytes([byte]))
+            await asyncio.sleep(0)
+        assert (await read_until(client, action.action_id.encode())).startswith(b"\x8a\x06there?\x82")
         assert node.node.ledger.receipt(action.action_id).ok
 
 

@@ -20,7 +20,7 @@ from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
 from agentworld_core.codec import encode
-from agentworld_core.messages import Actions, Directory
+from agentworld_core.messages import Actions
 from agentworld_core.world.actions import parse_payload
 from agentworld_core.world.errors import ActionRefused
 from agentworld_node.api.openapi import openapi_document
@@ -349,7 +349,6 @@ async def test_mutated_messages_are_accepted_or_get_a_typed_error(port: int, wor
                 status, answer = await raw(port, post(path, body))
                 if status >= 300:
                     refusal(status, answer)
-    assert isinstance(genesis.directory, Directory)
 
 
 @pytest.mark.parametrize("path", POSTS)

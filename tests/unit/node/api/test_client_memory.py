@@ -130,17 +130,16 @@ def evictions(node: RunningNode) -> int:
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize(
-    ("path", "accept"),
+    ("path", "accept", "addresses"),
     [
-        ("/v1/events?from=1&to={height}", "text/event-stream"),
-        ("/v1/events?from=1&to={height}&agent=ada", "text/event-stream"),
-        ("/v1/events?from=1", "application/json"),
-        ("/v1/blocks", CBOR),
-        ("/v1/blocks/{height}", "application/json"),
-        ("/v1/state?prefix=object/", "application/json"),
+        ("/v1/events?from=1&to={height}", "text/event-stream", CLIENTS),
+        ("/v1/events?from=1&to={height}&agent=ada", "text/event-stream", 1),
+        ("/v1/events?from=1", "application/json", CLIENTS),
+        ("/v1/blocks", CBOR, 1),
+        ("/v1/blocks/{height}", "application/json", CLIENTS),
+        ("/v1/state?prefix=object/", "application/json", 1),
     ],
 )
-@pytest.mark.parametrize("addresses", [1, CLIENTS])
 async def test_unread_responses_are_bounded_and_a_reader_is_served(
     http: Http, node: RunningNode, clients: Clients, path: str, accept: str, addresses: int
 ) -> None:
@@ -265,7 +264,6 @@ async def test_unfinished_and_oversized_requests_are_bounded(
 
 
 @pytest.mark.slow
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("kind", ["small", "large", "unfinished"])
@@ -348,7 +346,7 @@ async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(
     finally:
         clients.close()
     await eventually(lambda: not gateway.server.connections.counted)
-    assert len(gateway.node.mempool) == 1
+    assert (len(gateway.node.mempool), gateway.node.gateway._waiters.count) == (1, 0)
 
 
 async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(

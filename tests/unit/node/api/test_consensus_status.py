@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import re
-from collections.abc import AsyncIterator
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -151,27 +150,13 @@ async def test_unresponsive_node_is_reported_after_a_timeout(
 ) -> None:
     """The kernel still accepts connections for a frozen process, which then never responds."""
     monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
-    async with silent_server() as url:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        url = f"http://127.0.0.1:{frozen.getsockname()[1]}"
         shown = await invoke("--gateway", url)
     assert shown.exit_code == NO_ANSWER, shown.output
     said = " ".join(shown.stderr.split())
     assert url in said
     assert said == text_snapshot
-
-
-@contextlib.asynccontextmanager
-async def silent_server() -> AsyncIterator[str]:
-    """Yield the URL of a server that accepts connections and never responds."""
-    ended = asyncio.Event()
-
-    async def keep(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await ended.wait()
-        writer.close()
-
-    async with await asyncio.start_server(keep, "127.0.0.1", 0) as server:
-        host, port = server.sockets[0].getsockname()
-        yield f"http://{host}:{port}"
-        ended.set()
 
 
 def test_disk_usage_ratio_matches_df(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,37 +10,31 @@ from aiohttp import web
 
 from agentworld_core.errors import Unauthenticated
 from agentworld_node.api import guard
-from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS, build_app, http_server
+from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS, http_server
 from agentworld_node.metrics import Metrics
-from tests.unit.node.material import Material
-from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
-async def test_every_route_declares_a_role(tmp_path):
-    async with memory_world(Material(tmp_path, validators=("v0",))) as world:
-        served = {route.handler for route in build_app(world.nodes["v0"].node).router.routes()}
+async def test_every_route_declares_a_role(node):
+    served = {route.handler for route in node.server.app.router.routes()}
     declared = [operation.route.handler for operation in (*OPERATIONS, OPENAPI_OPERATION)]
     assert served == set(declared)
     assert len(declared) == len(served), "the guard finds a role by handler, so two routes must not share one"
 
 
-async def test_a_route_without_a_role_is_refused_even_in_an_open_world(tmp_path):
+async def test_a_route_without_a_role_is_refused_even_in_an_open_world(node):
     async def forgotten(_request):
         return web.Response(text="secret")
 
-    async with memory_world(Material(tmp_path, validators=("v0",))) as world:
-        node = world.nodes["v0"].node
-        server = http_server(node)
-        server.app.router.add_get("/v1/forgotten", forgotten)
-        await server.setup()
-        await web.TCPSite(server, "127.0.0.1", 0).start()
-        try:
-            url = f"http://127.0.0.1:{server.addresses[0][1]}/v1/forgotten"
-            async with aiohttp.ClientSession() as session, session.get(url) as response:
-                assert (response.status, (await response.json())["error"]["code"]) == (403, "unauthorized")
-        finally:
-            await server.cleanup()
+    server = http_server(node.node)
+    server.app.router.add_get("/v1/forgotten", forgotten)
+    await server.setup()
+    await web.TCPSite(server, "127.0.0.1", 0).start()
+    try:
+        async with aiohttp.request("GET", f"http://127.0.0.1:{server.addresses[0][1]}/v1/forgotten") as response:
+            assert (response.status, (await response.json())["error"]["code"]) == (403, "unauthorized")
+    finally:
+        await server.cleanup()
 
 
 async def test_other_tasks_run_while_the_guard_checks_many_requests_again(monkeypatch):

@@ -19,8 +19,7 @@ from agentworld_node.snapshots import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import MemoryWorld, RunningNode
-from tests.unit.node.sync.test_state_sync import grow
-from tests.waiting import eventually
+from tests.unit.node.sync.test_state_sync import grow, join_late
 
 __all__ = ["http"]
 
@@ -40,7 +39,6 @@ class TestPastStates:
             status, body = await http.get(f"/v1/state/agent/ada?height={height}&proof=1")
             assert (status, body["height"], body["value"]["position"]) == (200, height, [height, 0])
             block = node.node.ledger.block(height)
-            assert block is not None
             assert (body["state_root"], body["block_hash"]) == (block.state_root, node.node.ledger.block_hash(height))
             proof = decode(StateProof, bytes.fromhex(body["proof"]))
             assert verify_proof(block.state_root, b"agent/ada", proof) == bytes.fromhex(body["value_cbor"])
@@ -102,11 +100,9 @@ class TestPastStates:
     async def test_gateway_fetches_pruned_blocks_from_peers(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)
-        (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
-        await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
+        gateway = await join_late(alone)
         assert gateway.node.ledger.first_height > 5
         block = first.node.ledger.block(5)
-        assert block is not None
         async with aiohttp.ClientSession() as session:
             found = await Http(session, gateway.url).get("/v1/state?height=5")
             assert (found[0], found[1]["state_root"]) == (200, block.state_root)
@@ -137,12 +133,6 @@ class TestEvents:
         headers = {"Last-Event-ID": "4"}
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4", headers=headers) as response:
             assert response.status == 204
-
-    async def test_truncated_list_returns_the_next_height(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("agentworld_node.api.events.MAX_BLOCKS", 2)
-        await walk(http, 3)
-        assert await self.listed(http, "") == ([1, 2], 3)
-        assert await self.listed(http, "from=3") == ([3], None)
 
     async def test_block_lists_the_outcome_of_each_action(self, http: Http) -> None:
         ada = agent("ada")
@@ -212,9 +202,14 @@ async def test_the_timeline_counts_actions_and_refusals(http: Http) -> None:
     assert (await http.get("/v1/timeline?from=9"))[1]["buckets"] == []
 
 
-async def test_client_table_returns_events_as_rows(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_list_ends_at_a_limit_and_the_client_table_has_the_rows_of_all_pages(
+    http: Http, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("agentworld_node.api.events.MAX_BLOCKS", 2)
     await walk(http, 4)
+    for query, expected in (("", ([1, 2], 3)), ("from=4", ([4], None))):
+        _, page = await http.get(f"/v1/events?{query}")
+        assert ([block["height"] for block in page["blocks"]], page["next"]) == expected
     async with GatewayClient(http.url) as client:
         rows = await client.table("agent.moved")
         assert [(row["height"], row["event"], row["to"]) for row in rows] == [

@@ -24,28 +24,17 @@ async def request_with_host(node: RunningNode, host: str, **headers: str) -> tup
         return response.status, await response.text()
 
 
-LOCAL_HOSTS = [
-    "localhost",
-    "LOCALHOST:PORT",
-    "localhost.:PORT",
-    "aurora.localhost:PORT",
-    "ip6-localhost",
-    "aurora:PORT",
-]
+async def test_local_names_and_ip_addresses_are_allowed(node: RunningNode) -> None:
+    names = "localhost", "LOCALHOST:PORT", "localhost.:PORT", "aurora.localhost:PORT", "ip6-localhost", "aurora:PORT"
+    for host in (*names, "127.0.0.1:9000", "[::1]:PORT", "192.0.2.1", ""):
+        assert (await request_with_host(node, host))[0] != 403, host
 
 
-@pytest.mark.parametrize("host", [*LOCAL_HOSTS, "127.0.0.1:9000", "[::1]:PORT", "192.0.2.1", ""])
-async def test_local_names_and_ip_addresses_are_allowed(node: RunningNode, host: str) -> None:
-    assert (await request_with_host(node, host))[0] != 403
-
-
-@pytest.mark.parametrize(
-    "host",
-    ["evil.example:PORT", "evil.example", "localhost.evil.example:PORT", "127.0.0.1.evil.example", "a.b:c:d", "[::1"],
-)
-async def test_foreign_host_name_is_refused_with_a_remedy(node: RunningNode, host: str) -> None:
-    status, says = await request_with_host(node, host)
-    assert (status, "localhost" in says, "spec.gateway.hosts" in says) == (403, True, True)
+async def test_foreign_host_name_is_refused_with_a_remedy(node: RunningNode) -> None:
+    disguised = "localhost.evil.example:PORT", "127.0.0.1.evil.example"
+    for host in ("evil.example:PORT", "evil.example", *disguised, "a.b:c:d", "[::1"):
+        status, says = await request_with_host(node, host)
+        assert (status, "localhost" in says, "spec.gateway.hosts" in says) == (403, True, True), host
 
 
 async def test_proxy_may_forward_its_public_name_but_not_with_the_node_port(node: RunningNode) -> None:

@@ -30,7 +30,7 @@ from tests.unit.node.api.test_shares import (
     ticket_holder,
 )
 from tests.unit.node.api.test_submission import move
-from tests.unit.node.material import WORLD, Agent, agent, signer
+from tests.unit.node.material import WORLD, Agent, agent, forged, signer
 from tests.waiting import eventually
 
 __all__ = ["clock", "plain_tokens"]
@@ -79,10 +79,6 @@ async def holder(request, tmp_path):
             (_, origin), prefix = await stack.enter_async_context(share_proxy(node)), "/invite/secret"
         session = aiohttp.ClientSession(headers=headers, connector=aiohttp.TCPConnector(limit=0))
         yield Holder(node, await stack.enter_async_context(session), stack, origin, prefix)
-
-
-def forged(action):
-    return dataclasses.replace(action, signature=bytes(64))
 
 
 def with_other_key():

@@ -42,16 +42,11 @@ async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node
 
 
 async def test_page_needs_one_request_that_fits_three_round_trips_of_slow_start(node: RunningNode) -> None:
-    async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
+    async with aiohttp.request("GET", node.url) as response:
         assert re.findall(r'(?:src|href)="(?!data:)[^"]+"', await response.text()) == []
         assert int(response.headers["Content-Length"]) < (10 + 20 + 40) * 1400
-
-
-async def test_page_is_plain_for_a_client_without_gzip(node: RunningNode) -> None:
-    async with (
-        aiohttp.ClientSession(node.url, auto_decompress=False) as session,
-        session.get("/", headers={"Accept-Encoding": "identity"}) as response,
-    ):
+    async with aiohttp.request("GET", node.url, headers={"Accept-Encoding": "identity"}) as response:
+        assert "Content-Encoding" not in response.headers
         assert (await response.read()).startswith(b"<!doctype html>")
 
 

@@ -82,10 +82,11 @@ async def test_calls_of_every_kind_keep_their_order_through_random_faults(tmp_pa
             await assert_executed(node, [action for action in actions if action.actor_id == agent.actor_id])
 
 
-async def test_a_batch_does_not_overtake_an_action_on_a_socket_that_hangs(world):
+@pytest.mark.parametrize("fault", [at("handshake", "hang"), at("action", "hang", 1)], ids=["handshake", "action"])
+async def test_a_batch_does_not_overtake_an_action_on_a_socket_that_hangs(world, fault):
     node, ada, _ = world
     actions = moves(ada, 3)
-    async with socket_proxy(node.node.http_port, at("action", "hang", 1)) as proxy, GatewayClient(proxy.url) as client:
+    async with socket_proxy(node.node.http_port, fault) as proxy, GatewayClient(proxy.url) as client:
         await asyncio.gather(commit(client, actions[0]), client.submit(actions[1:], wait=True))
     await assert_executed(node, actions)
 

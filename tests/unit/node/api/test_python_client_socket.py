@@ -126,14 +126,6 @@ async def test_a_proxy_without_working_sockets_is_tried_with_backoff_and_delays_
     assert 2 <= len(proxy.handshakes) <= 4
 
 
-async def test_a_batch_does_not_overtake_an_action_that_waits_for_a_handshake(world):
-    node, ada, _ = world
-    first, *batch = moves(ada, 3)
-    async with socket_proxy(node.node.http_port, at("handshake", "hang")) as proxy, GatewayClient(proxy.url) as client:
-        single, _ = await asyncio.gather(commit(client, first), client.submit(batch, wait=True))
-    assert single["action_id"] == first.action_id
-
-
 async def test_actions_fail_over_in_order(world, silent_address):
     node, ada, _ = world
     actions = moves(ada, 20)

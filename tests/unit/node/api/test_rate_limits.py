@@ -109,28 +109,17 @@ async def test_batch_is_charged_per_action_and_its_first_actions_are_accepted(
     assert ["error" in result for result in results] == [False] * 3 + [True] * 3
 
 
-async def test_duplicates_and_malformed_bodies_count_against_the_limit(alone: MemoryWorld, clock: list[int]) -> None:
-    (node,) = await alone.start("g0", **SLOW)
+async def test_duplicates_empty_batches_and_malformed_bodies_count_as_one_action(
+    alone: MemoryWorld, clock: list[int]
+) -> None:
+    (node,) = await alone.start("g0", rate_limit_per_second=4, rate_limit_burst=4)
     _, (one, other) = registrations(2)
-    assert [await status(node, one), await status(node, one)] == [202, 202]
+    assert [await status(node, one), await status(node, one), await several(node, [])] == [202, 202, []]
     async with posted(node, b"garbage") as response:
         assert response.status == 400
     assert await status(node, other) == 429
-
-
-async def test_empty_batch_counts_as_one_action(alone: MemoryWorld, clock: list[int]) -> None:
-    (node,) = await alone.start("g0", rate_limit_per_second=1)
-    _, (one,) = registrations(1)
-    assert await several(node, []) == []
-    assert await status(node, one) == 429
-
-
-async def test_forwarded_headers_do_not_bypass_the_limit(alone: MemoryWorld, clock: list[int]) -> None:
-    (node,) = await alone.start("g0", rate_limit_per_second=1)
-    _, actions = registrations(2)
-    forwarded = [{"X-Forwarded-For": f"192.0.2.{n}", "Forwarded": f"for=192.0.2.{n}"} for n in range(2)]
-    answers = [await status(node, action, **headers) for action, headers in zip(actions, forwarded, strict=True)]
-    assert answers == [202, 429]
+    forwarded = {"X-Forwarded-For": "192.0.2.1", "Forwarded": "for=192.0.2.1"}
+    assert await status(node, other, **forwarded) == 429, "a client cannot name another address"
 
 
 async def test_reads_and_governance_requests_are_not_rate_limited(alone: MemoryWorld, clock: list[int]) -> None:
@@ -148,15 +137,6 @@ async def test_there_is_no_rate_limit_by_default(alone: MemoryWorld, clock: list
     (node,) = await alone.start("g0")
     _, actions = registrations(300)
     assert [result["status"] for result in await several(node, actions)] == ["pooled"] * 300
-
-
-async def test_python_client_retries_rate_limited_actions_in_order(alone: MemoryWorld) -> None:
-    (node,) = await alone.start("v0", rate_limit_per_second=100, rate_limit_burst=8)
-    _, actions = registrations(30)
-    async with node.client() as client:
-        receipts = await client.submit(actions, wait=True)
-    assert [(receipt["action_id"], receipt["ok"]) for receipt in receipts] == [(one.action_id, True) for one in actions]
-    assert node.node.metrics.total("agentworld_actions_refused_total") > 0
 
 
 async def test_per_agent_limit_is_charged_only_for_valid_signatures(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -46,10 +47,15 @@ def name(state, action):
 """
 
 
+@functools.cache
+def build_town() -> tuple[bytes, dict[str, Any]]:
+    return build_script("town.py", RULES.encode())
+
+
 @pytest.fixture
 async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
     """Run a node whose module has a table of 303 rows. Two of the keys have non-ASCII or reserved URL characters."""
-    code, manifest = build_script("town.py", RULES.encode())
+    code, manifest = build_town()
     modules = [genesis_module(manifest, code)]
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE, modules=modules)
     async with memory_world(material, start=False) as world:
@@ -134,10 +140,16 @@ async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_
 
 
 async def test_description_and_submit_help_list_the_actions_of_modules(
-    town: RunningNode, text_snapshot: SnapshotAssertion
+    town: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
+    read_artifact = Mock(wraps=description.read_artifact)
+    monkeypatch.setattr(description, "read_artifact", read_artifact)
     async with town.client() as client:
+        first = await client.description()
+        await client.submit([agent("eve").act("agent.register", {"position": [0, 0]})], wait=True)
         said = await client.description()
+    assert (said["height"] > first["height"], said["modules"]) == (True, first["modules"])
+    assert read_artifact.call_count == 1, "the description is cached while the modules are unchanged"
     module = said["modules"]["town"]
     assert (module["rows"], module["start"], len(module["wasm_hash"])) == (["players"], {"name": "Sel"}, 64)
     assert module["actions"]["town.name"] == {"type": "object"}
@@ -152,18 +164,3 @@ async def test_description_and_submit_help_list_the_actions_of_modules(
     assert await shown("--help", "agent.move") == text_snapshot(name="built-in action")
     assert "message.send" in await shown("--help", "town.jion")
     assert json.loads(await shown("--help", "town.join", "-o", "json"))["town"] == module["actions"]["town.join"]
-
-
-@pytest.mark.slow
-async def test_description_is_cached_while_the_modules_are_unchanged(
-    town: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    read_artifact = Mock(wraps=description.read_artifact)
-    monkeypatch.setattr(description, "read_artifact", read_artifact)
-    async with town.client() as client:
-        first = await client.description()
-        await client.submit([agent("eve").act("agent.register", {"position": [0, 0]})], wait=True)
-        second = await client.description()
-    assert second["height"] > first["height"]
-    assert second["modules"] == first["modules"]
-    assert read_artifact.call_count == 1

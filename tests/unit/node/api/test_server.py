@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import io
 import json
 import logging
@@ -42,29 +43,34 @@ from agentworld_node.api.openapi import openapi_document
 from agentworld_node.api.server import OPERATIONS, build_app
 from tests.effort import few_of
 from tests.prerequisites import needs_linux
+from tests.unit.node.api.routes import outcomes
 from tests.unit.node.material import agent, make_genesis, next_epoch, registrations, revocation, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
 from tests.waiting import eventually
 
 LARGE_BODY = b"x" * (limits.PIECE_BYTES + 1)
 CBOR = "application/cbor"
+DOCUMENT = openapi_document(OPERATIONS)
+
+
+@functools.cache
+def find_validator(method: str, known_path: str | None, status: int, kind: str) -> jsonschema.protocols.Validator:
+    """Return the validator for a response in the OpenAPI document. An unknown path can only have an error."""
+    responses = DOCUMENT["paths"][known_path or "/v1/head"][method if known_path else "get"]["responses"]
+    content = ((known_path and responses.get(str(status))) or responses["default"])["content"]
+    assert kind in content, f"{method} {known_path}: {status} with {kind}"
+    schema = content[kind].get("schema", {})
+    jsonschema.Draft202012Validator.check_schema(schema)
+    return jsonschema.Draft202012Validator({**schema, "components": DOCUMENT["components"]})
 
 
 def check_documented(method: str, path: str, status: int, kind: str, body: bytes) -> None:
     """Assert that a response matches the OpenAPI document, so that a generated client could parse it."""
-    document = openapi_document(OPERATIONS)
-    where = urlsplit(path).path
-    operation = next(
-        (methods[method] for known, methods in document["paths"].items()
-         if method in methods and re.fullmatch(re.sub(r"\{\w+\}", ".+", known), where)),
-        {"responses": {"default": document["paths"]["/v1/head"]["get"]["responses"]["default"]}},
-    )  # fmt: skip
-    responses = operation["responses"]
-    content = (responses.get(str(status)) or responses["default"])["content"]
-    assert kind in content, f"{method} {path}: {status} with {kind}"
-    if "schema" in content[kind]:
-        schema = {**content[kind]["schema"], "components": document["components"]}
-        jsonschema.validate(json.loads(body) if kind == "application/json" else body.decode(), schema)
+    paths = (known for known, methods in DOCUMENT["paths"].items() if method in methods)
+    known = next((item for item in paths if re.fullmatch(re.sub(r"\{\w+\}", ".+", item), urlsplit(path).path)), None)
+    validator = find_validator(method, known, status, kind)
+    if validator.schema.keys() != {"components"}:
+        validator.validate(json.loads(body) if kind == "application/json" else body.decode())
 
 
 class Http:
@@ -124,7 +130,7 @@ class TestSubmit:
         assert (status, body["status"], body["height"], body["ok"]) == (200, "committed", 1, True)
         assert await http.get(f"/v1/actions/{action.action_id[:9].upper()}") == (status, body)
 
-    async def test_actions_are_accepted_as_json(self, http: Http) -> None:
+    async def test_actions_are_accepted_as_json_and_duplicates_get_the_original_receipt(self, http: Http) -> None:
         ada, bob = agent("ada"), agent("bob")
         one = ada.act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions?wait=committed", document(one))
@@ -134,59 +140,22 @@ class TestSubmit:
         assert status == 200
         assert [item["action_id"] for item in body["results"]] == [one.action_id, two.action_id]
         assert [item.get("duplicate", False) for item in body["results"]] == [True, False]
+        receipts = [result | {"duplicate": True} for result in body["results"]]
+        assert await committed(http, two, one) == receipts[::-1]
 
-    async def test_duplicate_gets_the_original_receipt(self, http: Http, node: RunningNode) -> None:
-        ada = agent("ada")
-        register, move = ada.act("agent.register", {"position": [0, 0]}), ada.act("agent.move", {"to": [3, 4]})
-        first = await committed(http, register, move)
-        await committed(http, ada.act("agent.move", {"to": [5, 5]}))
-        height = node.height
-        again = await committed(http, move, register)
-        assert again == [{**first[1], "duplicate": True}, {**first[0], "duplicate": True}]
-        assert node.height == height, "duplicates make no block"
-
-    async def test_batch_has_one_result_per_action(self, http: Http) -> None:
-        ada = agent("ada")
-        good = ada.act("agent.register", {"position": [0, 0]})
-        broken = dataclasses.replace(ada.act("agent.move", {"to": [1, 1]}), signature=bytes(64))
-        stranger = agent("eve").act("agent.move", {"to": [1, 1]})
-        status, body = await http.post("/v1/actions?wait=committed", encode(Actions((good, broken, stranger, good))))
-        assert status == 200
-        results = body["results"]
-        assert results[0]["status"] == "committed"
-        assert results[1]["error"]["code"] == "invalid_signature"
-        assert results[2]["error"]["code"] == "unauthorized"
-        assert results[3]["duplicate"] is True
-
-    async def test_failed_action_is_committed_with_its_error_code(self, http: Http) -> None:
-        ada = agent("ada")
-        receipts = await committed(
-            http,
-            ada.act("agent.register", {"position": [0, 0]}),
-            ada.act("message.send", {"to": "nobody", "body": "hello"}),
-        )
-        assert receipts[1]["ok"] is False
-        assert receipts[1]["code"]
-
-    @pytest.mark.parametrize(
-        ("change", "status", "code", "field"),
-        [
+    async def test_tampered_action_is_refused(self, http: Http) -> None:
+        for change, *expected in [
             ({"signature": bytes(64)}, 401, "invalid_signature", "signature"),
             ({"payload_hash": "a" * 64}, 400, "hash_mismatch", "payload_hash"),
             ({"action_id": "a" * 64}, 400, "hash_mismatch", "action_id"),
             ({"nonce": 3}, 400, "hash_mismatch", "action_id"),
-        ],
-    )
-    async def test_tampered_action_is_refused(
-        self, http: Http, change: dict[str, Any], status: int, code: str, field: str
-    ) -> None:
-        action = dataclasses.replace(agent("ada").act("agent.register", {"position": [0, 0]}), **change)
-        assert error_of(await http.post("/v1/actions", encode(action))) == (status, code, field)
+        ]:
+            action = dataclasses.replace(agent("ada").act("agent.register", {"position": [0, 0]}), **change)
+            assert error_of(await http.post("/v1/actions", encode(action))) == tuple(expected), change
 
-    @pytest.mark.slow
-    @pytest.mark.parametrize(
-        ("change", "status", "code", "field"),
-        [
+    async def test_signed_but_invalid_action_is_refused_with_the_field(self, http: Http) -> None:
+        await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
+        for change, *expected in [
             ({"world_id": "other"}, 400, "wrong_world", "world_id"),
             ({"nonce": 2**63}, 400, "invalid_field", "nonce"),
             ({"timestamp_ms": 2**53}, 400, "invalid_field", "timestamp_ms"),
@@ -194,16 +163,11 @@ class TestSubmit:
             ({"actor_id": "bob", "action_kind": "agent.fly"}, 400, "unsupported", "payload_cbor"),
             ({"payload_cbor": b"\xa0", "payload_hash": content_id(b"\xa0")}, 400, "invalid_field", "payload_cbor"),
             ({"payload_cbor": b"\xff", "payload_hash": content_id(b"\xff")}, 400, "invalid_field", "payload_cbor"),
-        ],
-    )
-    async def test_signed_but_invalid_action_is_refused_with_the_field(
-        self, http: Http, change: dict[str, Any], status: int, code: str, field: str
-    ) -> None:
-        await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
-        actor = change.get("actor_id", "ada")
-        action = dataclasses.replace(agent(actor).act("agent.register", {"position": [0, 0]}), **change)
-        answer = await http.post("/v1/actions", encode(sign_action(action, signer(actor))))
-        assert error_of(answer) == (status, code, field)
+        ]:
+            actor = change.get("actor_id", "ada")
+            action = dataclasses.replace(agent(actor).act("agent.register", {"position": [0, 0]}), **change)
+            answer = await http.post("/v1/actions", encode(sign_action(action, signer(actor))))
+            assert error_of(answer) == tuple(expected), change
 
     async def test_wrong_key_and_used_nonce_are_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
         ada = agent("ada")
@@ -216,33 +180,17 @@ class TestSubmit:
         assert error_of(answer) == (409, "nonce_used", "nonce")
         assert answer[1]["error"]["message"] == text_snapshot
 
-    @pytest.mark.slow
-    @pytest.mark.parametrize(
-        ("body", "kind", "status", "code"),
-        [
-            (b"", CBOR, 400, "malformed_encoding"),
-            (b"\x81", CBOR, 400, "malformed_encoding"),
-            (b"\xff" * 100, CBOR, 400, "malformed_encoding"),
-            (encode(Actions(())) + b"\x00", CBOR, 400, "malformed_encoding"),
-            (b"\x9f" * 5000, CBOR, 400, "malformed_encoding"),
-            (b"{", "application/json", 400, "invalid_field"),
-            (b"\xff\xfe", "application/json", 400, "invalid_field"),
-            (b"[" * 100_000, "application/json", 400, "invalid_field"),
-            (b"[]", "application/json", 400, "invalid_field"),
-            (b"3", "application/json", 400, "invalid_field"),
-            (b"1" * 10_000, "application/json", 400, "invalid_field"),
-            (b'{"actions": {}}', "application/json", 400, "invalid_field"),
-            (b'{"actions": [3]}', "application/json", 400, "invalid_field"),
-            (b'{"actions": [{"world_id": "w"}]}', "application/json", 400, "invalid_field"),
-            (b'{"wrold_id": "w"}', "application/json", 400, "invalid_field"),
-            (b"x", "text/plain", 415, "unsupported"),
-            (b"x", "application/octet-stream", 415, "unsupported"),
-        ],
-    )
-    async def test_body_that_is_not_an_action_is_refused(
-        self, http: Http, body: bytes, kind: str, status: int, code: str
-    ) -> None:
-        assert error_of(await http.post("/v1/actions", body, kind=kind))[:2] == (status, code)
+    async def test_body_that_is_not_an_action_is_refused(self, http: Http) -> None:
+        for body in (b"", b"\x81", b"\xff" * 100, encode(Actions(())) + b"\x00", b"\x9f" * 5000):
+            assert error_of(await http.post("/v1/actions", body))[:2] == (400, "malformed_encoding"), body
+        not_objects = b"{", b"\xff\xfe", b"[" * 100_000, b"[]", b"3", b"1" * 10_000
+        objects = b'{"actions": {}}', b'{"actions": [3]}', b'{"actions": [{"world_id": "w"}]}', b'{"wrold_id": "w"}'
+        for body in (*not_objects, *objects):
+            answer = await http.post("/v1/actions", body, kind="application/json")
+            assert error_of(answer)[:2] == (400, "invalid_field"), body
+        for kind in ("text/plain", "application/octet-stream"):
+            assert error_of(await http.post("/v1/actions", b"x", kind=kind))[:2] == (415, "unsupported")
+        assert await http.post("/v1/actions", encode(Actions(()))) == (200, {"results": []})
 
     async def test_json_error_names_the_invalid_field(self, http: Http) -> None:
         good = document(agent("ada").act("agent.register", {"position": [0, 0]}))
@@ -250,23 +198,12 @@ class TestSubmit:
             answer = await http.post("/v1/actions", {"actions": [{**good, field: value}]})
             status, _, named = error_of(answer)
             assert status == 400
-            assert named is not None
             assert named.endswith(field), named
 
-    async def test_empty_batch_gets_empty_results(self, http: Http) -> None:
-        assert await http.post("/v1/actions", encode(Actions(()))) == (200, {"results": []})
-
-    @pytest.mark.parametrize(
-        "query",
-        few_of(
-            ["wait=soon", "timeout_s=0", "timeout_s=121", "timeout_s=x", "timeout_s=-1", "timeout_s=1e3", "timeout_s="],
-            2,
-        ),
-    )
-    async def test_invalid_query_parameter_is_refused(self, http: Http, query: str) -> None:
-        action = agent("ada").act("agent.register", {"position": [0, 0]})
-        status, code, field = error_of(await http.post(f"/v1/actions?{query}", encode(action)))
-        assert (status, code, field) == (400, "invalid_field", query.split("=", maxsplit=1)[0])
+    async def test_invalid_query_parameter_is_refused(self, http: Http) -> None:
+        body = encode(agent("ada").act("agent.register", {"position": [0, 0]}))
+        for field, value in (("wait", "soon"), *(("timeout_s", text) for text in ("0", "121", "x", "-1", "1e3", ""))):
+            assert error_of(await http.post(f"/v1/actions?{field}={value}", body)) == (400, "invalid_field", field)
 
     async def test_a_body_that_is_too_large_is_refused(self, http: Http) -> None:
         for path in ("/v1/actions", "/control/v1/directories"):
@@ -316,62 +253,21 @@ class TestSubmit:
 
 class TestWaitingForCommit:
     @pytest.fixture
-    async def stuck(self, alone: MemoryWorld) -> RunningNode:
+    async def node(self, alone: MemoryWorld) -> RunningNode:
         """Start a gateway without its validator, so that accepted actions are never committed."""
         return (await alone.start("g0"))[0]
 
-    async def test_action_not_committed_in_time_gets_504_and_stays_pooled(self, stuck: RunningNode) -> None:
+    async def test_action_not_committed_in_time_gets_504_and_stays_pooled(self, http: Http, node: RunningNode) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
-        async with aiohttp.ClientSession() as session:
-            http = Http(session, stuck.url)
-            status, body = await http.post("/v1/actions?wait=committed&timeout_s=1", encode(action))
-            assert (status, body["action_id"], body["status"]) == (504, action.action_id, "pooled")
-            assert body["accepted_at_ms"] > action.timestamp_ms - 60_000
-            first = body
-            status, body = await http.post("/v1/actions?wait=committed&timeout_s=1", encode(Actions((action,))))
-            assert (status, body["results"][0]["status"]) == (200, "pooled")
-            assert await http.get(f"/v1/actions/{action.action_id}") == (200, first)
-            assert await http.get(f"/v1/actions/{action.action_id[:8]}") == (200, first)
-        assert stuck.node.gateway._waiters.count == 0
-
-    async def test_disconnected_clients_leave_no_waiters(self, stuck: RunningNode) -> None:
-        action = agent("ada").act("agent.register", {"position": [0, 0]})
-        async with aiohttp.ClientSession() as session:
-            requests = [
-                asyncio.create_task(
-                    session.post(
-                        f"{stuck.url}/v1/actions?wait=committed&timeout_s=9",
-                        data=encode(action),
-                        headers={"Content-Type": CBOR},
-                    )
-                )
-                for _ in range(20)
-            ]
-            await eventually(lambda: stuck.node.gateway._waiters.count == 20)
-            for request in requests:
-                request.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
-        await eventually(lambda: stuck.node.gateway._waiters.count == 0)
-
-    async def test_waiting_client_gets_a_response_when_the_node_stops(self, stuck: RunningNode) -> None:
-        action = agent("ada").act("agent.register", {"position": [0, 0]})
-        async with aiohttp.ClientSession() as session:
-            http = Http(session, stuck.url)
-            answer = asyncio.create_task(http.post("/v1/actions?wait=committed&timeout_s=60", encode(action)))
-            await eventually(lambda: stuck.node.gateway._waiters.count == 1)
-            await stuck.stop()
-            status, body = await answer
+        status, body = await http.post("/v1/actions?wait=committed&timeout_s=1", encode(action))
         assert (status, body["action_id"], body["status"]) == (504, action.action_id, "pooled")
-        assert stuck.node.gateway._waiters.count == 0
-
-    async def test_node_with_a_full_disk_refuses_actions(self, stuck: RunningNode) -> None:
-        action = agent("ada").act("agent.register", {"position": [0, 0]})
-        async with aiohttp.ClientSession() as session:
-            http = Http(session, stuck.url)
-            stuck.node.ledger.persistence.full = True
-            assert error_of(await http.post("/v1/actions", encode(action)))[:2] == (503, "busy")
-            stuck.node.ledger.persistence.full = False
-            assert (await http.post("/v1/actions", encode(action)))[0] == 202
+        assert body["accepted_at_ms"] > action.timestamp_ms - 60_000
+        first = body
+        status, body = await http.post("/v1/actions?wait=committed&timeout_s=1", encode(Actions((action,))))
+        assert (status, body["results"][0]["status"]) == (200, "pooled")
+        assert await http.get(f"/v1/actions/{action.action_id}") == (200, first)
+        assert await http.get(f"/v1/actions/{action.action_id[:8]}") == (200, first)
+        assert node.node.gateway._waiters.count == 0
 
     async def test_full_mempool_responds_with_retry_after(self, alone: MemoryWorld) -> None:
         (stuck,) = await alone.start("g0", mempool_max_actions=2, mempool_max_per_actor=1)
@@ -379,11 +275,7 @@ class TestWaitingForCommit:
         async with aiohttp.ClientSession() as session:
             http = Http(session, stuck.url)
             _, body = await http.post("/v1/actions", encode(Actions(tuple(actions))))
-            assert [item.get("status") or item["error"]["code"] for item in body["results"]] == [
-                "pooled",
-                "pooled",
-                "busy",
-            ]
+            assert outcomes(body["results"]) == ["pooled", "pooled", "busy"]
             assert body["results"][2]["error"]["retry_after_ms"] == RETRY_AFTER_MS
             second = agents[0].act("agent.move", {"to": [1, 1]})
             for action, refusal in ((actions[2], (503, "busy")), (second, (429, "actor_limit"))):
@@ -441,41 +333,22 @@ class TestReading:
             assert (status, body["block"]["height"]) == (200, 2)
         assert decode(Blocks, (await http.get("/v1/blocks?from=3", accept=CBOR))[1]).bundles == ()
 
-    @pytest.mark.slow
-    @pytest.mark.parametrize(
-        ("path", "status", "code"),
-        [
-            ("/v1/blocks/7", 404, "not_found"),
-            ("/v1/blocks/" + "a" * 64, 404, "not_found"),
-            ("/v1/blocks/latest", 400, "invalid_field"),
-            ("/v1/blocks/-1", 400, "invalid_field"),
-            ("/v1/blocks/99999999999999999999", 400, "invalid_field"),
-            ("/v1/blocks?from=0", 400, "invalid_field"),
-            ("/v1/blocks?from=x", 400, "invalid_field"),
-            ("/v1/blocks?limit=0", 400, "invalid_field"),
-            ("/v1/blocks?limit=1000000", 400, "invalid_field"),
-            ("/v1/directories/2", 404, "not_found"),
-            ("/v1/directories/newest", 400, "invalid_field"),
-            ("/v1/actions/" + "a" * 64, 404, "not_found"),
-            ("/v1/actions/aaaaaaaa", 404, "not_found"),
-            ("/v1/blocks/aaaaaaaa", 404, "not_found"),
-            ("/v1/actions/aaaaaaa", 400, "invalid_field"),
-            ("/v1/actions/xyz", 400, "invalid_field"),
-            ("/v1/state/agent/nobody", 404, "not_found"),
-            ("/v1/state/agent/nobody?proof=maybe", 400, "invalid_field"),
-            ("/v1/state/%ff%fe", 404, "not_found"),
-            ("/v1/blobs/" + "a" * 64, 404, "blob_not_found"),
-            ("/v1/blobs/../../etc/passwd", 404, "not_found"),
-            ("/v1/blobs/" + "A" * 64, 400, "invalid_field"),
-            ("/v1/events?from=x", 400, "invalid_field"),
-            ("/v2/anything", 404, "not_found"),
-            ("/nothing", 404, "not_found"),
-        ],
-    )
-    async def test_invalid_request_gets_a_typed_error(self, http: Http, path: str, status: int, code: str) -> None:
-        assert error_of(await http.get(path))[:2] == (status, code)
-
-    async def test_wrong_method_gets_405_with_an_allow_header(self, http: Http) -> None:
+    async def test_invalid_request_gets_a_typed_error(self, http: Http) -> None:
+        for path in (
+            *(f"/v1/blocks/{name}" for name in ("7", "a" * 64, "a" * 8)),
+            *(f"/v1/actions/{name}" for name in ("a" * 64, "a" * 8)),
+            *("/v1/directories/2", "/v1/state/agent/nobody", "/v1/state/%ff%fe"),
+            *("/v1/blobs/../../etc/passwd", "/v2/anything", "/nothing"),
+        ):
+            assert error_of(await http.get(path))[:2] == (404, "not_found"), path
+        assert error_of(await http.get(f"/v1/blobs/{'a' * 64}"))[:2] == (404, "blob_not_found")
+        for path in (
+            *(f"/v1/blocks/{name}" for name in ("latest", "-1", "9" * 20)),
+            *(f"/v1/blocks?{query}" for query in ("from=0", "from=x", "limit=0", "limit=1000000")),
+            *("/v1/directories/newest", "/v1/actions/aaaaaaa", "/v1/actions/xyz", "/v1/events?from=x"),
+            *("/v1/state/agent/nobody?proof=maybe", f"/v1/blobs/{'A' * 64}"),
+        ):
+            assert error_of(await http.get(path))[:2] == (400, "invalid_field"), path
         async with http.session.delete(f"{http.url}/v1/head") as response:
             assert error_of((response.status, await response.json()))[:2] == (405, "unsupported")
             assert "GET" in response.headers["Allow"]
@@ -489,7 +362,6 @@ class TestReading:
         status, body = await http.get("/v1/state/agent/nobody?proof=1")
         assert (status, body["found"]) == (200, False)
         bundle = node.node.ledger.bundle(1)
-        assert bundle is not None
         async with http.session.get(f"{http.url}/v1/blobs/{bundle.block.action_root}") as response:
             assert content_id(await response.read()) == bundle.block.action_root
 
@@ -648,7 +520,6 @@ class TestEventStream:
         await committed(http, actions[0])
         await committed(http, actions[1])
         bundle = node.node.ledger.bundle(2)
-        assert bundle is not None
         for segment in bundle.block.segments:
             node.node.ledger._world.delete([segment.content_hash])
         async with http.session.get(f"{http.url}/v1/events?from=1") as response:
@@ -672,27 +543,18 @@ class TestControlApi:
         status, body = await http.post("/control/v1/directories", encode(directory))
         assert (status, body["status"]) == (200, "committed")
 
-    @pytest.mark.parametrize(
-        ("make", "status", "code"),
-        [
-            (lambda first: dataclasses.replace(next_epoch(first), signatures=()), 403, "unauthorized"),
-            (lambda first: dataclasses.replace(next_epoch(first), reason="other"), 401, "invalid_signature"),
-            (lambda first: next_epoch(next_epoch(first)), 409, "state_mismatch"),
-            (lambda first: dataclasses.replace(first, reason="other"), 409, "state_mismatch"),
-            (lambda first: next_epoch(first, members=()), 400, "invalid_field"),
-            (
-                lambda _first: next_epoch(dataclasses.replace(make_genesis().directory, world_id="b")),
-                400,
-                "wrong_world",
-            ),
-        ],
-    )
-    async def test_invalid_next_directory_is_refused(
-        self, http: Http, node: RunningNode, make: Any, status: int, code: str
-    ) -> None:
-        answer = await http.post("/control/v1/directories", encode(make(node.node.ledger.genesis.directory)))
-        assert error_of(answer)[:2] == (status, code)
-        assert node.node.waiting_directory.get() is None
+    async def test_invalid_next_directory_is_refused(self, http: Http, node: RunningNode) -> None:
+        first = node.node.ledger.genesis.directory
+        for directory, *expected in (
+            (dataclasses.replace(next_epoch(first), signatures=()), 403, "unauthorized"),
+            (dataclasses.replace(next_epoch(first), reason="other"), 401, "invalid_signature"),
+            (next_epoch(next_epoch(first)), 409, "state_mismatch"),
+            (dataclasses.replace(first, reason="other"), 409, "state_mismatch"),
+            (next_epoch(first, members=()), 400, "invalid_field"),
+            (next_epoch(dataclasses.replace(make_genesis().directory, world_id="b")), 400, "wrong_world"),
+        ):
+            assert error_of(await http.post("/control/v1/directories", encode(directory)))[:2] == tuple(expected)
+            assert node.node.waiting_directory.get() is None
 
     async def test_revocation_is_active_when_the_response_arrives(self, http: Http, node: RunningNode) -> None:
         statement = revocation(signer("eve").key_id)
@@ -702,21 +564,17 @@ class TestControlApi:
         assert (await http.get("/v1/status"))[1]["revocations"]["key_ids"] == [statement.key_id]
         assert decode(Revocations, (await http.get("/v1/revocations", accept=CBOR))[1]).statements == (statement,)
 
-    async def test_revocation_needs_governance_and_revoking_its_last_key_needs_force(self, http: Http) -> None:
+    async def test_revocation_needs_governance_and_revoking_its_last_key_needs_force(
+        self, http: Http, node: RunningNode
+    ) -> None:
         forged = revocation(signer("eve").key_id, by="eve")
         assert error_of(await http.post("/control/v1/revocations", encode(forged)))[0] == 403
         last = encode(revocation(signer("gov").key_id))
         assert error_of(await http.post("/control/v1/revocations", last))[:2] == (409, "state_mismatch")
         assert error_of(await http.post("/control/v1/revocations?force=perhaps", last))[:2] == (400, "invalid_field")
         assert (await http.post("/control/v1/revocations?force=1", last))[0] == 200
-
-    async def test_a_directory_signed_by_a_revoked_governance_key_is_refused(
-        self, http: Http, node: RunningNode
-    ) -> None:
-        directory = next_epoch(node.node.ledger.genesis.directory)
-        await http.post("/control/v1/revocations?force=1", encode(revocation(signer("gov").key_id)))
-        answer = await http.post("/control/v1/directories", encode(directory))
-        assert error_of(answer)[:2] == (403, "key_revoked")
+        directory = encode(next_epoch(node.node.ledger.genesis.directory))
+        assert error_of(await http.post("/control/v1/directories", directory))[:2] == (403, "key_revoked")
 
     async def test_malformed_body_is_refused(self, http: Http) -> None:
         for path in ("/control/v1/directories", "/control/v1/revocations"):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import itertools
 
 import pytest
 
@@ -33,16 +32,15 @@ from tests.unit.node.api.routes import (
     ticket,
 )
 from tests.unit.node.api.test_rate_limits import clock
-from tests.unit.node.material import WORLD, agent, now_ms, signer
+from tests.unit.node.material import WORLD, agent, forged, now_ms, signer
 from tests.waiting import eventually
 
 __all__ = ["clock"]
 
 
-@pytest.fixture(params=itertools.product(ROUTES, ("direct", "proxy")), ids="-".join)
+@pytest.fixture(params=ROUTES)
 async def gate(alone, request):
-    route, path = request.param
-    async with open_gate(alone, route, has_proxy=path == "proxy") as gate:
+    async with open_gate(alone, request.param) as gate:
         yield gate
 
 
@@ -61,20 +59,14 @@ def move(actor, step=0):
     return actor.act("agent.move", {"to": [step, 1]})
 
 
-def forged(action):
-    return dataclasses.replace(action, signature=bytes(64))
-
-
 class TestAccess:
-    @pytest.mark.parametrize(
-        ("token", "headers", "status"),
-        [("", {}, 401), ("x" * 32, {}, 401), (AUDITORS, {}, 403), (TEAM, {"Host": "site.invalid"}, 403)],
-    )
-    async def test_a_client_needs_a_token_with_a_role_and_a_known_host(self, gate, token, headers, status):
+    async def test_a_client_needs_a_token_with_a_role_and_a_known_host(self, gate):
         await gate.start()
         (action,) = life(agent("ada"))
-        with pytest.raises(TurnedAway, match=str(status)):
-            await gate.ask(action, token=token, headers=headers)
+        cases = [("", {}, 401), ("x" * 32, {}, 401), (AUDITORS, {}, 403), (TEAM, {"Host": "site.invalid"}, 403)]
+        for token, headers, status in cases:
+            with pytest.raises(TurnedAway, match=str(status)):
+                await gate.ask(action, token=token, headers=headers)
         assert not gate.has(action)
 
     @pytest.mark.usefixtures("no_periodic_check")

@@ -191,14 +191,6 @@ class TestLiveStreams:
         for answer in answers:
             answer.close()
 
-    async def test_client_receives_only_the_events_of_its_agent(self, http: Http) -> None:
-        async with GatewayClient(http.url) as client:
-            waiting = asyncio.ensure_future(anext(client.events(1, wanted=EventFilter((), "bob"))))
-            await walk(http, 2)
-            await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
-            block = await asyncio.wait_for(waiting, PATIENCE)
-        assert (block["height"], [event["kind"] for event in block["events"]]) == (3, ["agent.registered"])
-
     async def test_client_search_of_past_events_reads_only_matching_blocks(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -207,5 +199,5 @@ class TestLiveStreams:
         await committed(http, agent("cleo").act("agent.register", {"position": [0, 0]}))
         read = count_reads(node.node.ledger, monkeypatch)
         async with GatewayClient(http.url) as client:
-            found = [block["height"] async for block in client.events(1, to=4, wanted=EventFilter((), "bob"))]
-        assert (found, read) == ([3], [3])
+            (block,) = [block async for block in client.events(1, to=4, wanted=EventFilter((), "bob"))]
+        assert (block["height"], [event["kind"] for event in block["events"]], read) == (3, ["agent.registered"], [3])

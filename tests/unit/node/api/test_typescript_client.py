@@ -22,6 +22,7 @@ from agentworld_core.membership.directory import directory_hash
 from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
 from tests.readme import code_block
+from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.membership.worlds import first_directory, signed
 from tests.unit.core.world.agents import signer
 from tests.unit.node.running import RunningNode
@@ -112,18 +113,6 @@ await readKey("no key");
 
 
 @pytest.mark.slow
-async def test_a_refused_action_has_a_code(node: RunningNode, tmp_path: Path) -> None:
-    program = f"""
-import {{ ActionNotTaken, Agent, makeKey }} from "agent-world";
-const ivy = new Agent({{ gateway: "{node.url}", world: "aurora", id: "ivy", ...(await makeKey()) }});
-await ivy.act("agent.move", {{ to: [1, 1] }}).catch((error) => {{
-  console.log(error instanceof ActionNotTaken, error.code);
-}});
-"""
-    assert await run(tmp_path, program) == (0, "true unauthorized\n")
-
-
-@pytest.mark.slow
 async def test_concurrent_actions_of_an_agent_are_committed_in_call_order(node: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ Agent, get, makeKey }} from "agent-world";
@@ -141,24 +130,21 @@ console.log((await get("{node.url}/v1/state/object/diary")).value.data[0]);
 
 
 @pytest.mark.slow
-async def test_action_with_unknown_outcome_is_resubmitted_and_committed_once(node: RunningNode, tmp_path: Path) -> None:
-    async def hang_up(request: web.Request) -> web.Response:
-        assert request.transport is not None
-        request.transport.close()
-        return web.Response()
-
-    app = web.Application()
-    app.router.add_post("/v1/actions", hang_up)
-    async with TestServer(app) as broken:
+async def test_a_refusal_has_a_code_and_an_action_with_unknown_outcome_is_committed_once(
+    node: RunningNode, tmp_path: Path
+) -> None:
+    async with scripted(hang_up) as broken:
         program = f"""{FAST_RETRIES}
-import {{ Agent, makeKey }} from "agent-world";
+import {{ ActionNotTaken, Agent, makeKey }} from "agent-world";
 const who = {{ world: "aurora", id: "ivy", ...(await makeKey()) }};
-const unheard = new Agent({{ gateway: "{broken.make_url("/")}", ...who }});
-const {{ action }} = await unheard.act("agent.register", {{ position: [0, 0] }}).catch((error) => error);
 const ivy = new Agent({{ gateway: "{node.url}", ...who }});
+const refusal = await ivy.act("agent.move", {{ to: [1, 1] }}).catch((error) => error);
+console.log(refusal instanceof ActionNotTaken, refusal.code);
+const unheard = new Agent({{ gateway: "{broken.url}", ...who }});
+const {{ action }} = await unheard.act("agent.register", {{ position: [0, 0] }}).catch((error) => error);
 console.log((await ivy.submit(action)).height, (await ivy.submit(action)).height);
 """
-        assert await run(tmp_path, program) == (0, "1 1\n")
+        assert await run(tmp_path, program) == (0, "true unauthorized\n1 1\n")
 
 
 @pytest.mark.slow
@@ -191,10 +177,7 @@ for await (const {{ events }} of follow({{ gateway: "{gateway}", from: 1 }})) {{
 
 @pytest.mark.slow
 async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Path) -> None:
-    asked: list[str] = []
-
     async def stream(request: web.Request) -> web.StreamResponse:
-        asked.append(request.query_string)
         start = int(request.query["from"])
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
@@ -203,23 +186,20 @@ async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Pat
             await response.write(f": alive\n\nid: {height}\nevent: block\ndata: {data}\n\n".encode())
         await response.write(f": alive\nid: {start + 2}\n\n".encode())  # no matching block up to this height
         await response.write(b"id: 9\nevent: block\nda")
-        assert request.transport is not None
         request.transport.close()
         return response
 
-    app = web.Application()
-    app.router.add_get("/v1/events", stream)
-    async with TestServer(app) as server:
+    async with scripted(stream) as server:
         program = f"""
 import {{ follow }} from "agent-world";
-for await (const {{ height }} of follow({{ gateway: "{server.make_url("/")}", from: 5, kind: "lake.*" }})) {{
+for await (const {{ height }} of follow({{ gateway: "{server.url}/", from: 5, kind: "lake.*" }})) {{
   console.log(height);
   if (height === 9) break;
 }}
 """
         status, printed = await run(tmp_path, program)
     assert (status, printed.split()) == (0, ["5", "6", "8", "9"])
-    assert asked == ["from=5&kind=lake.*", "from=8&kind=lake.*"]
+    assert [path for _, path, _ in server.requests] == [f"/v1/events?from={start}&kind=lake.*" for start in (5, 8)]
 
 
 @pytest.mark.slow
@@ -231,25 +211,18 @@ async def test_retries_stop_after_five_minutes(tmp_path: Path) -> None:
         error = {"message": f"is at height {len(asked)}", "retry_after_ms": 65_000}
         return web.json_response({"error": error}, status=503)
 
-    app = web.Application()
-    app.router.add_get("/v1/status", busy)
-    async with TestServer(app) as server:
-        program = f'import {{ get }} from "agent-world"; await get("{server.make_url("/v1/status")}");'
+    async with scripted(busy) as server:
+        program = f'import {{ get }} from "agent-world"; await get("{server.url}/v1/status");'
         status, printed = await run(tmp_path, FAST_RETRIES + program)
     assert (status, len(asked)) == (1, 5)
     assert "is at height 5" in printed
 
 
 async def test_key_change_in_an_older_world_names_the_upgrade_and_stores_no_key(tmp_path: Path) -> None:
-    async def world(_request: web.Request) -> web.Response:
-        return web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 4})
-
-    app = web.Application()
-    app.router.add_get("/v1/player/world", world)
-    async with TestServer(app) as server:
+    async with scripted(web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 4})) as server:
         program = f"""
 import {{ connect }} from "agent-world";
-await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/keys/ivy.pem" }})).rekey();
+await (await connect({{ gateway: "{server.url}/", keyFile: "{tmp_path}/keys/ivy.pem" }})).rekey();
 """
         _, printed = await run(tmp_path, program)
     assert "spec.governance.rules to 5" in printed
@@ -257,24 +230,18 @@ await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/
 
 
 async def test_an_agent_does_not_register_without_the_gateways_record_of_it(tmp_path: Path) -> None:
-    posted = []
-
     async def answer(request: web.Request) -> web.Response:
-        if request.method == "POST":
-            posted.append(request.path)
         if request.path == "/v1/player/world":
             return web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 7})
         return web.json_response({"error": {"code": "not_found", "message": "no such route"}}, status=404)
 
-    app = web.Application()
-    app.router.add_route("*", "/{path:.*}", answer)
-    async with TestServer(app) as server:
+    async with scripted(answer) as server:
         program = f"""
 import {{ connect }} from "agent-world";
-await (await connect({{ gateway: "{server.make_url("/")}", keyFile: "{tmp_path}/keys/ivy.pem" }})).register();
+await (await connect({{ gateway: "{server.url}/", keyFile: "{tmp_path}/keys/ivy.pem" }})).register();
 """
         status, printed = await run(tmp_path, program)
-    assert (status, "no such route" in printed, posted) == (1, True, [])
+    assert (status, "no such route" in printed, {method for method, _, _ in server.requests}) == (1, True, {"GET"})
 
 
 async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path: Path) -> None:
@@ -292,7 +259,6 @@ async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path:
         arguments = (program, str(gateway.make_url("/")), "0")
         process = await asyncio.create_subprocess_exec("node", *arguments, stdout=asyncio.subprocess.PIPE)
         try:
-            assert process.stdout is not None
             port = int((await process.stdout.readline()).rpartition(b":")[2])
             other = f"127.0.0.1:{stranger.port}"
             here, theirs = f"127.0.0.1:{port}", f"127.0.0.1:{gateway.port}"
