@@ -47,35 +47,27 @@ def corrupt_snapshot_chunk(node: RunningNode) -> None:
     """Corrupt the first chunk of the node's snapshot."""
     ledger = node.node.ledger
     bundle = ledger.bundle(SNAPSHOT)
-    assert bundle is not None
     manifest = load_manifest(bundle.block.snapshot_ref or "", ledger.blob)
     flip_blob(data_folder(node), manifest.chunks[0].content_hash)
 
 
 @pytest.mark.slow
-async def test_replay_of_submitted_actions_reaches_the_announced_head(world: MemoryWorld) -> None:
+async def test_replay_reaches_the_announced_head_from_each_api_and_data_directory(world: MemoryWorld) -> None:
     for name in ("v0", "g0"):
         async with world.nodes[name].client() as client:
             head = await client.head()
             report = await audit(client, world)
-        assert head is not None
         assert (report.height, report.block_hash) == (head.height, head.block_hash)
         assert (report.actions, report.state_root) == (SNAPSHOT + 1, head.state_root)
         beside = await audit(DataDirSource(data_folder(world.nodes[name])), world)
         assert beside.block_hash == head.block_hash, "the folder of a node that runs says the same"
 
-
-@pytest.mark.slow
-async def test_data_directory_verifies_after_stop_and_restart(world: MemoryWorld) -> None:
-    before = world.nodes["g0"].node.ledger.chain.block_hash
     await world.nodes["g0"].stop()
-    folder = DataDirSource(data_folder(world.nodes["g0"]))
-    assert (await audit(folder, world)).block_hash == before
+    assert (await audit(DataDirSource(data_folder(world.nodes["g0"])), world)).block_hash == head.block_hash
     (again,) = await world.start("g0")
     async with again.client() as client:
-        assert (await audit(client, world)).block_hash == before
-        found = await (await Inspector.open(client)).snapshot(str(SNAPSHOT))
-        assert found["epoch"] == SNAPSHOT
+        assert (await audit(client, world)).block_hash == head.block_hash
+        assert (await (await Inspector.open(client)).snapshot(str(SNAPSHOT)))["epoch"] == SNAPSHOT
         assert (await audit(client, world, start=SNAPSHOT + 1)).from_height == SNAPSHOT + 1
 
 

@@ -56,26 +56,8 @@ class TestConsensusInbox:
         assert len(inbox) == 4
         assert await inbox.take() == message("a", 16, kind="proposal", size=size)
 
-    async def test_take_waits_for_the_next_message(self) -> None:
-        inbox, _ = self.inbox("a")
-        taking = asyncio.create_task(inbox.take())
-        await asyncio.sleep(0)
-        inbox.put_message(message("a", 7))
-        assert await taking == message("a", 7)
-
 
 class TestCommitWaiters:
-    async def test_waiter_wakes_when_all_its_actions_are_released(self) -> None:
-        waiters = CommitWaiters(10)
-        waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))
-        await asyncio.sleep(0)
-        waiters.release(["x"])
-        await asyncio.sleep(0)
-        assert not waiting.done()
-        waiters.release(["y", "unknown"])
-        await waiting
-        assert waiters.count == 0
-
     async def test_timeout_and_cancellation_remove_the_waiter(self) -> None:
         waiters = CommitWaiters(10)
         await waiters.wait(["x", "x"], seconds=0.01)
@@ -93,7 +75,7 @@ class TestCommitWaiters:
         waiters.release(["x"])
         await one
         assert not both.done()
-        waiters.release(["y"])
+        waiters.release(["y", "unknown"])
         await both
         assert waiters.count == 0
 

@@ -30,41 +30,36 @@ def keyring_of(folder: Path, trusted: list[KeyEntry]) -> NodeKeyring:
     return NodeKeyring(node_id="a", folder=KeyDir(folder), revocations=RevocationSet(), directory_at=directory_at)
 
 
+def write_keys(folder: Path, *signers: Ed25519Signer, active: str) -> None:
+    for generation, signer in enumerate(signers, 1):
+        (folder / f"g{generation}.pem").write_bytes(signer.pem())
+    (folder / "active").write_text(active)
+
+
 def signs(keyring: NodeKeyring) -> str | None:
     signer = keyring.signer_at(1)
     return None if signer is None else signer.key_id
 
 
 def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path: Path):
-    (tmp_path / "g1.pem").write_bytes(ONE.pem())
-    (tmp_path / "active").write_text(ONE.key_id + "\n")
+    write_keys(tmp_path, ONE, active=ONE.key_id + "\n")
     folder = KeyDir(tmp_path)
     both = [entry(ONE, 1), entry(TWO, 2)]
-    chosen = folder.choose(both)
-    assert chosen is not None
-    assert chosen.key_id == ONE.key_id
+    assert folder.choose(both).key_id == ONE.key_id
     assert not folder.reload()
     (tmp_path / "g2.pem").write_bytes(TWO.pem())
     assert folder.reload()
     assert folder.keys.active_key_id == ONE.key_id
     (tmp_path / "active").write_text(TWO.key_id)
     assert folder.reload()
-    chosen = folder.choose(both)
-    assert chosen is not None
-    assert chosen.key_id == TWO.key_id
+    assert folder.choose(both).key_id == TWO.key_id
 
 
 def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path: Path):
-    (tmp_path / "g1.pem").write_bytes(ONE.pem())
-    (tmp_path / "g2.pem").write_bytes(TWO.pem())
-    (tmp_path / "active").write_text(TWO.key_id)
+    write_keys(tmp_path, ONE, TWO, active=TWO.key_id)
     folder = KeyDir(tmp_path)
-    only_old = folder.choose([entry(ONE, 1)])
-    assert only_old is not None
-    assert only_old.key_id == ONE.key_id
-    spared = folder.choose([entry(ONE, 1), entry(TWO, 2)], revoked={TWO.key_id})
-    assert spared is not None
-    assert spared.key_id == ONE.key_id
+    assert folder.choose([entry(ONE, 1)]).key_id == ONE.key_id
+    assert folder.choose([entry(ONE, 1), entry(TWO, 2)], revoked={TWO.key_id}).key_id == ONE.key_id
     assert folder.choose([entry(ONE, 1)], revoked={ONE.key_id}) is None
     assert folder.choose([]) is None
 
@@ -95,8 +90,7 @@ def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path)
 
 @pytest.mark.parametrize("method", ["iterdir", "read_bytes", "read_text"])
 def test_loaded_keys_survive_a_transient_read_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str):
-    (tmp_path / "g1.pem").write_bytes(ONE.pem())
-    (tmp_path / "active").write_text(ONE.key_id)
+    write_keys(tmp_path, ONE, active=ONE.key_id)
     folder = KeyDir(tmp_path)
 
     def refuse(*_: object, **__: object) -> None:
@@ -136,8 +130,7 @@ def test_valid_key_stays_in_memory_when_its_file_is_deleted(tmp_path: Path, left
 
 
 def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_path: Path):
-    (tmp_path / "g1.pem").write_bytes(ONE.pem())
-    (tmp_path / "active").write_text(ONE.key_id)
+    write_keys(tmp_path, ONE, active=ONE.key_id)
     keyring = keyring_of(tmp_path, [entry(ONE, 1)])
     (tmp_path / "g1.pem").unlink()
     (tmp_path / "g2.pem").write_bytes(TWO.pem())

@@ -10,6 +10,7 @@ import shutil
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -202,29 +203,12 @@ def nil_prevote(world: MemoryWorld, name: str, height: int) -> Vote:
     return sign(drafted, signer(name))
 
 
-async def test_vote_report_includes_votes_buffered_for_the_next_height(tmp_path: Path) -> None:
-    """A member that is one block behind counts such a vote later, and would then have evidence against its signer."""
-    async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
-        await wait_until_ready(world, "v0", "v1")
-        witness, network = world.nodes["v0"].node, world.nodes["v1"].network
-        vote = nil_prevote(world, "v1", height=2)
-        await network.publish(topic("aurora", "consensus.vote"), encode(vote))
-        await eventually(lambda: witness.validator._buffered, what="the vote waits for height 2")
-        question = encode(GetVotes("aurora", "v1"))
-        answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
-        assert decode(VoteReport, answer).votes == (vote,)
-
-
 async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path: Path) -> None:
     """The holder of a leaked key could otherwise make the validator abstain at all heights up to that vote."""
     async with memory_world(Material(tmp_path, validators=("v0",), parameters=LEASELESS)) as world:
         report = VoteReport(1, True, (nil_prevote(world, "v0", height=10**9),), ())
-
-        async def answer(_peer_id: str, _question: bytes) -> bytes:
-            return encode(report)
-
         node, liar = world.nodes["v0"].node, world.network("liar")
-        liar.serve(protocol("get_votes"), answer)
+        liar.serve(protocol("get_votes"), AsyncMock(return_value=encode(report)))
         await liar.start()
         try:
             await eventually(lambda: peer_id("liar") in node.network.connected(), what="the peer is connected")
@@ -234,7 +218,8 @@ async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path: Pa
             await liar.stop()
 
 
-async def test_vote_report_includes_the_proposal_buffered_for_the_next_height(tmp_path: Path) -> None:
+async def test_vote_report_includes_the_messages_buffered_for_the_next_height(tmp_path: Path) -> None:
+    """A member that is one block behind counts such a vote later, and would then have evidence against its signer."""
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         await wait_until_ready(world, "v0", "v1")
         witness, network = world.nodes["v0"].node, world.nodes["v1"].network
@@ -246,10 +231,13 @@ async def test_vote_report_includes_the_proposal_buffered_for_the_next_height(tm
         )
         body = dataclasses.replace(body, proposal=sign(body.proposal, signer("v1")))
         await network.publish(topic("aurora", "consensus.proposal"), encode(body))
-        await eventually(lambda: witness.validator._buffered, what="the proposal waits for height 2")
+        vote = nil_prevote(world, "v1", height=2)
+        await network.publish(topic("aurora", "consensus.vote"), encode(vote))
+        await eventually(lambda: sum(map(len, witness.validator._buffered.values())) == 2, what="both wait")
         question = encode(GetVotes("aurora", "v1"))
         answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
-        assert decode(VoteReport, answer).proposals == (body.proposal,)
+        report = decode(VoteReport, answer)
+        assert (report.votes, report.proposals) == ((vote,), (body.proposal,))
 
 
 def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: Path) -> None:

@@ -155,33 +155,22 @@ async def test_sandbox_fault_in_a_committed_block_fails_the_ledger(tmp_path: Pat
     ledger.close()
 
 
-async def test_block_with_module_calls_is_built_and_validated(tmp_path: Path, chain: Chain) -> None:
+async def test_module_calls_are_validated_and_a_sandbox_fault_before_the_commit_does_not_stop_the_node(
+    tmp_path: Path, chain: Chain
+) -> None:
     async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
         for one in (it, other):
             await one.apply(*chain.bundles)
         mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
         it.mempool.add(action("ada", "agent.move", {"to": [9, 9]}, 3))
         made = await mine.build(6, Round(0, 0))
-        assert made is not None
-        assert await theirs.validate(proposed(it, *made)) is True
-
-
-async def test_sandbox_fault_before_the_commit_does_not_stop_the_node(tmp_path: Path, chain: Chain) -> None:
-    async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
-        for one in (it, other):
-            await one.apply(*chain.bundles)
-        mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
-        it.mempool.add(action("ada", "agent.move", {"to": [9, 9]}, 3))
-        made = await mine.build(6, Round(0, 0))
-        assert made is not None
+        assert await executor(other, tmp_path / "other").validate(proposed(it, *made)) is True
         sandbox = chain.state.sandbox
-        assert isinstance(sandbox, FakeSandbox)
         programs = sandbox.programs
         sandbox.programs = dict.fromkeys(programs, faulty)
         try:
             assert await theirs.validate(proposed(it, *made)) is None
             made = await mine.build(6, Round(0, 1))
-            assert made is not None
             assert made[1].actions == ()
             assert (it.ledger.failure, other.ledger.failure) == (None, None)
         finally:
@@ -198,7 +187,6 @@ async def test_proposer_defers_actions_beyond_the_module_call_limit_to_the_next_
             it.mempool.add(action("ada", "agent.move", {"to": [nonce, 0]}, nonce))
         monkeypatch.setattr(execution, "STEP_CALLS", 3)
         made = await maker.build(6, Round(0, 0))
-        assert made is not None
         assert len(made[1].actions) == 3
 
 

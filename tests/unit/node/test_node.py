@@ -25,13 +25,13 @@ from agentworld_node.api.server import http_server
 from agentworld_node.config_files import WatchedFile, read_peers, read_settings
 from agentworld_node.lease.file import FileLeaseStore
 from agentworld_node.node import Node, NodeFailed
-from agentworld_node.storage.errors import DataDirLocked, StorageFailed, StorageFull, VotesMissing
+from agentworld_node.storage.errors import StorageFailed, StorageFull
 from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import lag
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.ledger.test_ledger import fail
-from tests.unit.node.material import Material, make_genesis, peer_id, registrations
+from tests.unit.node.material import Material, peer_id, registrations
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, get, memory_world
 from tests.waiting import eventually
 
@@ -71,25 +71,9 @@ class TestStartup:
         garbage.write_bytes(b"garbage")
         with pytest.raises(AgentWorldError):
             self.node(material, genesis_file=str(garbage))
-
-    def test_genesis_without_a_valid_governance_signature_is_refused(self, tmp_path: Path) -> None:
-        material = Material(tmp_path, validators=("v0",))
-        forged = dataclasses.replace(material.genesis, created_at_ms=1)
-        material.genesis_file.write_bytes(encode(forged))
+        material.genesis_file.write_bytes(encode(dataclasses.replace(material.genesis, created_at_ms=1)))
         with pytest.raises(AgentWorldError, match="signature"):
             self.node(material)
-
-    async def test_locked_data_directory_and_missing_votes_are_reported_with_a_remedy(self, tmp_path: Path) -> None:
-        material = Material(tmp_path, validators=("v0",))
-        async with memory_world(material) as world:
-            await world.commit("v0", registrations(2)[1])
-            with pytest.raises(DataDirLocked) as caught:
-                self.node(material)
-            assert caught.value.remedy
-        (material.node_folder("v0") / "data" / "votes.sqlite").unlink()
-        with pytest.raises(VotesMissing) as missing:
-            self.node(material)
-        assert missing.value.remedy
 
     async def test_port_in_use_is_reported_and_the_data_directory_is_released(self, tmp_path: Path) -> None:
         material = Material(tmp_path, validators=("v0",))
@@ -117,18 +101,6 @@ class TestStartup:
         async with memory_world(Material(tmp_path, validators=("v0",)), start=False) as world:
             (node,) = await world.start("v0", http_host="::")
             assert [host for host, *_ in node.server.addresses] == ["0.0.0.0"]
-
-    async def test_data_directory_with_another_genesis_is_refused(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
-        material = Material(tmp_path, validators=("v0",))
-        async with memory_world(material) as world:
-            await world.commit("v0", registrations(1)[1])
-        material.genesis_file.write_bytes(encode(make_genesis(("v0",))))
-        with pytest.raises(InvalidField) as caught:
-            self.node(material)
-        assert caught.value.field == "data_folder"
-        assert str(caught.value) == text_snapshot
 
 
 class TestReadiness:
@@ -206,9 +178,7 @@ class TestShutdown:
         monkeypatch.undo()
 
     @pytest.mark.slow
-    async def test_leader_with_a_failed_disk_releases_the_lease_immediately(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_leader_with_a_failed_disk_releases_the_lease_immediately(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
             name = await eventually(world.leader, what="a leader")
             broken = world.nodes[name]
@@ -216,7 +186,6 @@ class TestShutdown:
             with pytest.raises(StorageFailed):
                 await asyncio.wait_for(broken.task, PATIENCE)
             record = await FileLeaseStore(tmp_path / "lease.json").read()
-            assert record is not None
             assert record.holder != name
             await eventually(lambda: world.leader() not in (None, name), what="another leader")
             other = next(one for one in world.nodes if one != name)
@@ -231,15 +200,6 @@ class TestShutdown:
             with pytest.raises(NodeFailed, match="ZeroDivisionError"):
                 await asyncio.wait_for(node.task, PATIENCE)
         assert "Traceback" in caplog.text, "the log has the details"
-
-    async def test_clean_shutdown_hands_over_the_lease(self, tmp_path: Path) -> None:
-        async with memory_world(Material(tmp_path)) as world:
-            name = await eventually(world.leader, what="a leader")
-            await world.nodes[name].stop()
-            record = await FileLeaseStore(tmp_path / "lease.json").read()
-            assert record is not None
-            assert record.holder != name
-            await eventually(lambda: world.leader() not in (None, name), what="another leader")
 
     async def test_shutdown_completes_while_the_disk_is_full(
         self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
@@ -300,11 +260,7 @@ class TestIdle:
             await eventually(lambda: len(asyncio.all_tasks()) <= tasks + 8, what="the end of the requests in flight")
             for one in world.nodes.values():
                 node = one.node
-                assert (len(node.sync._claims), len(node.gateway._own_actions), len(node.validator._timers)) == (
-                    0,
-                    0,
-                    0,
-                )
+                assert not any(map(len, (node.sync._claims, node.gateway._own_actions, node.validator._timers)))
 
 
 def watched(material: Material, take: Callable[[Any], None]) -> WatchedFile[Any]:

@@ -177,7 +177,6 @@ class TestStandaloneObserver:
         (validator,) = await alone.start("v0")
         await alone.commit("v0", registrations(1)[1])
         head = validator.node.heads.newest()
-        assert head is not None
         vote = dataclasses.replace(
             vote_from_certificate(head.certificate, head.certificate.votes[0]), block_hash="0" * 64
         )

@@ -11,7 +11,6 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
-from agentworld_core.codec import encode
 from agentworld_core.ledger import snapshot as snapshot_module
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.ledger import Ledger
@@ -50,6 +49,7 @@ async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
     await wait_for_all_blocks(store, first.height)
     assert store.node.peer_finder.discoverable, "it is the one that has what others look for"
     ledger = store.node.ledger
+    await store.node.snapshots.add(ledger.bundle(first.height))  # a known block changes nothing
     assert ledger.chain.state_root == first.node.ledger.chain.state_root
     assert ledger.chain.tree.root == Tree.empty().root, "it has executed nothing"
     await eventually(lambda: store.node.health.not_ready() is None, what="it is ready")
@@ -91,17 +91,6 @@ async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld,
         assert refused["error"]["code"] == "unsupported"
 
 
-async def test_storage_node_accepts_the_same_block_twice(alone: MemoryWorld) -> None:
-    (first,) = await alone.start("v0")
-    (store,) = await alone.start("g0", **STORES)
-    await alone.commit("v0", registrations(1)[1])
-    await alone.height(1)
-    bundle = first.node.ledger.bundle(1)
-    assert bundle is not None
-    await store.node.snapshots.add(bundle)
-    assert store.height == 1
-
-
 @pytest.mark.slow
 async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
@@ -109,7 +98,7 @@ async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) 
     await grow(alone, "v0", 4)
     proposed = next_epoch(first.node.ledger.chain.directories[-1].directory, reason="again")
     await first.node.membership.submit_directory(proposed)
-    await grow_more(alone, 8)
+    await grow(alone, "v0", 8, prefix="y")
     await wait_for_all_blocks(store, 8)
     events = store.node.ledger.block_events(2)
     await store.stop()
@@ -143,15 +132,8 @@ async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
     assert len(chunks) > 1
     for chunk in chunks:
         ledger._world.delete([chunk])
-    await grow_more(alone, 6)
+    await grow(alone, "v0", 6, prefix="y")
     await eventually(lambda: snapshots() == [3, 6])
-
-
-async def grow_more(world: MemoryWorld, height: int) -> None:
-    (someone,), entered = registrations(1, prefix="y")
-    await world.commit("v0", entered)
-    while world.nodes["v0"].height < height:
-        await world.commit("v0", [someone.act("agent.move", {"to": [world.nodes["v0"].height, 0]})])
 
 
 @pytest.mark.slow
@@ -159,8 +141,7 @@ async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp
     """The validator and the gateway keep only recent blocks, so only the storage node has the whole history."""
     kinds = {"v0": ("validator", "sequencer"), "s0": ("storage",), "g0": ("gateway",)}
     material = Material(tmp_path, validators=("v0",), others=("s0", "g0"), parameters=ALONE)
-    material.genesis = make_genesis(("v0",), ALONE, roles=("validator",))
-    material.genesis_file.write_bytes(encode(material.genesis))
+    material.write_genesis(make_genesis(("v0",), ALONE, roles=("validator",)))
     rows = [{"peer_id": peer_id(name), "addresses": [], "roles": roles} for name, roles in kinds.items()]
     material.peers_file.write_text(json.dumps(rows))
     (someone,), entered = registrations(1)

@@ -156,16 +156,19 @@ async def test_every_kind_of_node_reports_the_revision(alone: MemoryWorld, roles
         assert (await client.status())["settings_revision"] == "first"
 
 
-@pytest.mark.parametrize("invalid", [{"reached": "high"}, {"renewal": {"height": 1, "directory": "YWJj"}}])
-async def test_rejected_settings_leave_the_former_revision(site: Site, invalid: dict[str, Any]) -> None:
+async def test_rejected_settings_leave_the_former_revision(site: Site) -> None:
     await site.configure(None)
-    site.world.material.write_settings({"revision": "rejected", **invalid})
-    site.node.settings_file.reload()
-    assert site.status().settings_revision == "1"
+    for invalid in ({"reached": "high"}, {"renewal": {"height": 1, "directory": "YWJj"}}):
+        site.world.material.write_settings({"revision": "rejected", **invalid})
+        site.node.settings_file.reload()
+        assert site.status().settings_revision == "1"
 
 
 @pytest.mark.parametrize("spec", [OTHER, None])
 async def test_nothing_is_known_about_the_bucket_after_a_change(backed_up: Site, spec: ObjectStoreSpec | None) -> None:
+    if spec:
+        backed_up.first.error = "status code: 404"
+        await eventually(lambda: backed_up.status().bucket_problem)
     backed_up.other.is_open.clear()
     await backed_up.configure(spec)
     assert backed_up.bucket_fields() == UNKNOWN
@@ -210,14 +213,6 @@ async def test_a_bucket_that_is_configured_again_is_checked_again(
     assert str(site.node.ledger.block_hash(HEIGHT)) in paths
 
 
-async def test_the_error_of_the_former_bucket_ends_with_the_change(backed_up: Site) -> None:
-    backed_up.first.error = "status code: 404"
-    await eventually(lambda: backed_up.status().bucket_problem)
-    backed_up.other.is_open.clear()
-    await backed_up.configure(OTHER)
-    assert backed_up.bucket_fields() == UNKNOWN
-
-
 async def test_damage_belongs_to_its_bucket_even_after_a_restart(backed_up: Site) -> None:
     site, genesis_hash = backed_up, backed_up.node.ledger.genesis_hash
     site.first.refused_name = f"{genesis_hash}/blobs/{genesis_hash}.gz"
@@ -258,6 +253,9 @@ async def test_a_new_key_backup_counts_only_after_its_upload(backed_up: Site) ->
     site = backed_up
     await eventually(lambda: site.status().is_holder)
     site.first.is_open.clear()
+    await site.configure(SPEC, reached=1)  # other settings do not affect the backup
+    status = site.status()
+    assert (status.bucket_complete, status.bucket_keys, status.bucket_height) == (True, True, HEIGHT)
     await site.configure(SPEC, sealed=NEW_KEYS)
     status = site.status()
     assert (status.bucket_keys, status.bucket_complete) == (False, False)
@@ -273,13 +271,6 @@ async def test_other_credentials_keep_the_time_of_the_last_complete_backup(backe
     await eventually(lambda: backed_up.status().bucket_problem)
     status = backed_up.status()
     assert (status.bucket_complete, status.bucket_keys, status.bucket_complete_ms > 0) == (False, True, True)
-
-
-async def test_other_settings_do_not_affect_the_backup(backed_up: Site) -> None:
-    backed_up.first.is_open.clear()
-    await backed_up.configure(SPEC, reached=1)
-    status = backed_up.status()
-    assert (status.bucket_complete, status.bucket_keys, status.bucket_height) == (True, True, HEIGHT)
 
 
 @pytest.mark.parametrize("prune", [False, True])

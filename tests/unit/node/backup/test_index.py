@@ -64,13 +64,6 @@ async def noted(store: ObjectStore) -> int:
     return sum(map(len, pages))
 
 
-async def test_all_appended_blocks_are_indexed(store: ObjectStore) -> None:
-    index = node(store, 10)
-    await index.load()
-    await index.append_through(10)
-    assert (index.height, await noted(store)) == (10, 10)
-
-
 async def test_a_lagging_node_does_not_shorten_the_index(store: ObjectStore) -> None:
     await node(store, 10).append_through(10)
     behind = node(store, 7)

@@ -49,6 +49,7 @@ from tests.unit.node.material import Material, agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.storage.damage import lose_blob
 from tests.unit.node.sync.test_old_snapshots import starts
+from tests.unit.node.sync.test_state_sync import join_late
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
@@ -208,30 +209,6 @@ async def pruned(unpruned: PruningWorld) -> PruningWorld:
 
 
 @pytest.mark.slow
-async def test_past_states_start_from_the_snapshots_in_the_bucket(
-    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
-    write_key(tmp_path)
-    world = PruningWorld(alone, store)
-    world.configure()
-    await world.start("v0")
-    await world.grow(13)
-    await world.pruned_through(8)
-    gateway = await world.start("g0", roles=("gateway",))
-    await eventually(lambda: gateway.height == 13 and gateway.node.health.not_ready() is None, what="the gateway")
-    for running in (world.validator, gateway):
-        assert await starts(running, 2, 5, 8, 11) == [0, 3, 6, 9]
-
-
-async def test_nothing_is_pruned_unless_pruning_is_enabled(unpruned: PruningWorld) -> None:
-    node = unpruned.validator.node
-    await node.pruner._run_once()
-    assert node.ledger.first_height == 1
-    assert not any("/verified/" in name or "/hashes/" in name for name in unpruned.objects())
-
-
-@pytest.mark.slow
 async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:
     running = pruned.validator
     await pruned.assert_serves_history(running)
@@ -251,13 +228,7 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     await pruned.assert_serves_history(gateway)
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
 
-
-@pytest.mark.slow
-async def test_a_gateway_may_prune_blocks_split_between_a_storage_node_and_the_bucket(
-    pruned: PruningWorld,
-) -> None:
-    gateway = await pruned.start("g0", roles=("gateway",))
-    await pruned.world.height(10)
+    # The gateway may prune blocks that are split between a storage node and the bucket.
     await eventually(lambda: gateway.node.ledger.first_height <= 7, what="the gateway has its recent blocks")
     assert await gateway.node.history.is_stored_elsewhere(7, 9)
     pruned.store.delete(pruned.object_of(7))
@@ -420,6 +391,18 @@ async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pyte
     await asyncio.gather(*reads)
 
 
+def record_backfills(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that gets the lowest height that each step of a backfill aims for."""
+    fetched, extend = list[int](), HistoryFetcher._backfill_batch
+
+    async def record(history: HistoryFetcher, lowest: int) -> None:
+        fetched.append(lowest)
+        await extend(history, lowest)
+
+    monkeypatch.setattr(HistoryFetcher, "_backfill_batch", record)
+    return fetched
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["restart", "join", "restore"])
 async def test_a_storage_node_does_not_fetch_pruned_history(
@@ -429,13 +412,7 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
     monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
     await pruned.grow(13)
     await pruned.uploaded()
-    fetched, extend = list[int](), HistoryFetcher._backfill_batch
-
-    async def record(history: HistoryFetcher, lowest: int) -> None:
-        fetched.append(lowest)
-        await extend(history, lowest)
-
-    monkeypatch.setattr(HistoryFetcher, "_backfill_batch", record)
+    fetched = record_backfills(monkeypatch)
     name = "g0" if how == "join" else "v0"
     if how != "join":
         await pruned.validator.stop()
@@ -472,13 +449,7 @@ async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of
     if is_damaged:
         await unpruned.store.delete_async(first_object)
     shutil.rmtree(unpruned.world.material.node_folder("v0") / "data")
-    fetched, extend = list[int](), HistoryFetcher._backfill_batch
-
-    async def record(history: HistoryFetcher, lowest: int) -> None:
-        fetched.append(lowest)
-        await extend(history, lowest)
-
-    monkeypatch.setattr(HistoryFetcher, "_backfill_batch", record)
+    fetched = record_backfills(monkeypatch)
     unpruned.configure(reached=13, restored={"from": as_manifest(OTHER_SPEC), "height": 13})
     running = await unpruned.start("v0")
     await eventually(lambda: running.node.pruned.height == 8 and not running.node.pruner.unavailable_blocks)
@@ -500,12 +471,17 @@ async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unprune
 
 
 @pytest.mark.slow
-async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWorld) -> None:
-    pruned.configure(prune=False)
-    ledger = pruned.validator.node.ledger
-    await eventually(lambda: ledger.first_height == 1, what="all blocks on disk")
-    assert ledger.receipt(pruned.registration.action_id) is not None
-    assert not ledger.unreadable(range(1, 11))
+async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned: PruningWorld) -> None:
+    node = unpruned.validator.node
+    await node.pruner._run_once()
+    assert node.ledger.first_height == 1
+    assert not any("/verified/" in name or "/hashes/" in name for name in unpruned.objects())
+    unpruned.configure()
+    await unpruned.pruned_through(8)
+    unpruned.configure(prune=False)
+    await eventually(lambda: node.ledger.first_height == 1, what="all blocks on disk")
+    assert node.ledger.receipt(unpruned.registration.action_id) is not None
+    assert not node.ledger.unreadable(range(1, 11))
 
 
 @pytest.mark.slow
@@ -537,7 +513,8 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
         assert node.pruner._next_page() is None
     await world.pruned_through(8)
     assert snapshots_at_pruning == {4: [3, 9], 8: [3, 6, 9]}
-    assert await starts(world.validator, 5, 8) == [3, 6]
+    for running in (world.validator, await join_late(alone)):
+        assert await starts(running, 2, 5, 8) == [0, 3, 6]
 
 
 @pytest.mark.slow
@@ -557,42 +534,35 @@ async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("replaces_key", [False, True])
-async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(
-    unpruned: PruningWorld, replaces_key: bool
-) -> None:
-    # The move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
-    (mover,), (registration,) = registrations(1, prefix="mover")
-    move = mover.act("agent.move", {"to": [7, 7]})
-    await unpruned.world.commit("v0", [registration, move])
-    if replaces_key:  # after a plain wrong_key, the client would sign the move with the new key
-        async with unpruned.validator.client() as client:
-            await ConnectedAgent(client, mover).rekey(generate())
+async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
+    # Each move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
+    movers, entries = registrations(2, prefix="mover")
+    moves = [mover.act("agent.move", {"to": [7, 7]}) for mover in movers]
+    await unpruned.world.commit("v0", [*entries, *moves])
+    async with unpruned.validator.client() as client:  # after a plain wrong_key, it would sign with the new key
+        await ConnectedAgent(client, movers[1]).rekey(generate())
     unpruned.configure()
     await unpruned.grow(16)
     await unpruned.pruned_through(12)
     await unpruned.validator.stop()  # a running node has the receipts of its last 64 blocks in memory
-    node = (await unpruned.start("v0")).node
-    await eventually(lambda: node.health.not_ready() is None, what="the node is ready")
-    assert (await get(unpruned.validator.url, f"/v1/actions/{move.action_id}"))[0] == 404
-    for route in ROUTES:
-        result = await ask_over(route, unpruned.validator, move)
-        assert result.get("error", {}).get("code") == "receipt_pruned", (route, result)
-    assert unpruned.validator.height == 16
+    running = await unpruned.start("v0")
+    await eventually(lambda: running.node.health.not_ready() is None, what="the node is ready")
+    for move in moves:
+        assert (await get(running.url, f"/v1/actions/{move.action_id}"))[0] == 404
+        for route in ROUTES:
+            result = await ask_over(route, running, move)
+            assert result.get("error", {}).get("code") == "receipt_pruned", (route, result)
+    assert running.height == 16
 
 
 @pytest.mark.slow
-async def test_a_nonce_of_a_pending_action_is_not_reported_as_pruned(pruned: PruningWorld) -> None:
-    mover = pruned.agent
-    first = mover.act("agent.move", {"to": [7, 7]})
-    rival = sign_action(dataclasses.replace(first, timestamp_ms=first.timestamp_ms + 1), mover.signer)
-    _, refused = await several(pruned.validator, [first, rival])
-    assert (refused["error"]["code"], refused["error"].get("waiting")) == ("nonce_used", first.action_id)
-
-
-@pytest.mark.slow
-async def test_a_new_action_with_a_used_nonce_is_still_signed_again(pruned: PruningWorld) -> None:
+async def test_a_new_action_with_a_used_or_pending_nonce_is_not_reported_as_pruned(pruned: PruningWorld) -> None:
     late = agent("a0").act("agent.move", {"to": [7, 7]})
     await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])
     (receipt,) = await pruned.world.commit("v0", [late])
-    assert receipt["action_id"] != late.action_id
+    assert receipt["action_id"] != late.action_id, "the client has signed it again"
+
+    first = agent("a0").act("agent.move", {"to": [7, 7]})
+    rival = sign_action(dataclasses.replace(first, timestamp_ms=first.timestamp_ms + 1), pruned.agent.signer)
+    _, refused = await several(pruned.validator, [first, rival])
+    assert (refused["error"]["code"], refused["error"].get("waiting")) == ("nonce_used", first.action_id)

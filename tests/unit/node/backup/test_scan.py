@@ -20,7 +20,7 @@ from tests.unit.node.material import settings_of
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 bucket, ledgers = test_segments.bucket, test_segments.ledgers
-each_fault = pytest.mark.parametrize("fault", ["missing", "empty", "truncated", "corrupt"])
+FAULTS = ("missing", "empty", "truncated", "corrupt")
 both_layouts = pytest.mark.parametrize("kind", [SegmentIndex, BucketIndex])
 
 
@@ -53,16 +53,17 @@ def object_of_block_3(kind: type[BucketIndex]) -> str:
     return "/000000000003-" if kind is SegmentIndex else blob_name(chain().bundles[2].block.action_root)
 
 
-@each_fault
 @both_layouts
-async def test_every_kind_of_object_is_repaired(bucket: Bucket, kind: type[BucketIndex], fault: str) -> None:
-    node, before = await fill(bucket, kind), dict[str, bytes]()
+async def test_every_kind_of_object_is_repaired(bucket: Bucket, kind: type[BucketIndex]) -> None:
+    node = await fill(bucket, kind)
     snapshot = node.ledger.snapshot_blobs(chain().bundles[-1].block)
     blob_ids = (node.ledger.genesis_hash, *snapshot, node.ledger.blobs_at(2)[-1])
-    for part in ("/keys/", "/directories/", object_of_block_3(kind), *(f"/{blob_id}" for blob_id in blob_ids)):
-        before |= await damage(bucket, part, fault)
-    assert await scan(node) == ""
-    assert {path: await bucket.get(path) for path in before} == before
+    for fault in FAULTS:
+        before = dict[str, bytes]()
+        for part in ("/keys/", "/directories/", object_of_block_3(kind), *(f"/{blob_id}" for blob_id in blob_ids)):
+            before |= await damage(bucket, part, fault)
+        assert await scan(node) == "", fault
+        assert {path: await bucket.get(path) for path in before} == before, fault
 
 
 @pytest.mark.parametrize("fault", ["truncated", "corrupt"])
@@ -73,7 +74,7 @@ async def test_a_damaged_index_page_is_repaired(bucket: Bucket, height: int, fau
     assert (await scan(node), await bucket.restored()) == ("", chain().bundles)
 
 
-@each_fault
+@pytest.mark.parametrize("fault", FAULTS)
 @both_layouts
 async def test_damage_to_a_pruned_block_is_reported_across_restarts_until_it_is_gone(
     bucket: Bucket, kind: type[BucketIndex], fault: str

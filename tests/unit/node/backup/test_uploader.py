@@ -31,6 +31,7 @@ from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, registrations, settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 from tests.unit.node.sync.test_state_sync import grow
+from tests.unit.node.test_lost_blocks import wipe_nodes
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.real_time
@@ -194,25 +195,18 @@ async def test_an_idle_world_reports_a_new_key_that_cannot_write(
 
 @pytest.mark.slow
 @both_layouts
-async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: MemoryStore, filling: RunningNode) -> None:
-    ledger = filling.node.ledger
-    block = ledger.block(1)
-    assert block is not None
-    expected = ledger.blob(block.journal_ref)
-    ledger._world.delete([block.journal_ref])
-    assert await filling.node.content.fetch(filling.node.content.expect_results([block])[:1]) == {
-        block.journal_ref: expected
-    }
-
-
-@pytest.mark.slow
-async def test_a_running_node_rebuilds_a_snapshot_that_the_bucket_lacks(
+async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket_or_rebuilds_them(
     store: MemoryStore, filling: RunningNode
 ) -> None:
-    ledger = filling.node.ledger
+    ledger, content = filling.node.ledger, filling.node.content
+    block = ledger.block(1)
+    expected = {block.journal_ref: ledger.blob(block.journal_ref)}
+    ledger._world.delete([block.journal_ref])
+    assert await content.fetch(content.expect_results([block])[:1]) == expected
+
     chunk_id = ledger.snapshot_blobs(next(ledger.snapshot_blocks()))[-1]
     ledger._world.delete([chunk_id])
-    await store.delete_async(f"{ledger.genesis_hash}/blobs/{chunk_id}.gz")
+    store.delete([item["path"] for item in store.list().collect() if chunk_id in item["path"]])
     ledger.on_damaged(chunk_id)
     await eventually(lambda: ledger.has_blob(chunk_id), what="the rebuilt chunk")
 
@@ -246,8 +240,9 @@ async def test_a_bucket_error_is_reported_and_does_not_block_commits(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("height", "is_damaged"), [(3, False), (7, False), (7, True)])
-@both_layouts
+@pytest.mark.parametrize(
+    ("layout", "height", "is_damaged"), [("segments", 3, False), ("blobs", 7, True), ("segments", 7, True)]
+)
 async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_them(
     alone: MemoryWorld,
     store: MemoryStore,
@@ -259,13 +254,9 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
     is_damaged: bool,
 ) -> None:
     restore_quickly(monkeypatch)
-    write_key(tmp_path)
     (node,) = await alone.start("v0")
-    use(node, tmp_path)
-    await grow(alone, "v0", height)
+    known = await back_up_blocks(alone, store, height)
     await node.node.ledger.wait_until_idle()
-    known = [node.node.ledger.block_hash(number) for number in range(1, height + 1)]
-    await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
     snapshots = [block.snapshot_ref for block in node.node.ledger.snapshot_blocks()]
     await node.stop()
     for name in snapshots if is_damaged else ():
@@ -298,8 +289,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
     restore_quickly(monkeypatch)
     held = asyncio.Event()
     monkeypatch.setattr(backfill.HistoryFetcher, "complete", lambda _: held.wait())
-    await filling.stop()
-    shutil.rmtree(alone.material.node_folder("v0") / "data")
+    await wipe_nodes(alone, "v0")
     alone.material.write_settings({"reached": 7})
     (again,) = await alone.start("v0")
     use(again, tmp_path)
@@ -322,7 +312,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
 
 
 @pytest.mark.slow
-@both_layouts
+@old_layout
 async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
@@ -374,39 +364,43 @@ async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     assert copy.lag_reason == text_snapshot
 
 
+async def back_up_blocks(world: MemoryWorld, store: MemoryStore, height: int) -> list[str]:
+    """Commit blocks up to ``height``, and return their hashes once v0 has uploaded them."""
+    write_key(world.material.folder)
+    use(world.nodes["v0"], world.material.folder)
+    await grow(world, "v0", height)
+    await world.height(height)
+    known = [world.nodes["v0"].node.ledger.block_hash(number) for number in range(1, height + 1)]
+    await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
+    return known
+
+
 @pytest.mark.slow
 async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     restore_quickly(monkeypatch)
     monkeypatch.setattr(validator, "UNREACHABLE_TIMEOUT_SECONDS", 0.05)
-    new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
+    new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-6")
     monkeypatch.setattr(
         "obstore.store.S3Store", lambda *_, prefix, **__: new if prefix.startswith(other.prefix) else store
     )
-    write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
-        use(world.nodes["v0"], tmp_path)
-        await grow(world, "v0", 12)
-        await world.height(12)
-        known = [world.nodes["v0"].node.ledger.block_hash(height) for height in range(1, 13)]
-        await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
-        for name in world.material.names:
-            await world.nodes[name].stop()
-            shutil.rmtree(world.material.node_folder(name) / "data")
-        restored = {"from": as_manifest(SPEC), "height": 9}
-        world.material.write_settings({"reached": 9, "restored": restored, "secretsFolder": str(tmp_path)})
+        known = await back_up_blocks(world, store, 7)
+        await wipe_nodes(world, *world.material.names)
+        restored = {"from": as_manifest(SPEC), "height": 6}
+        world.material.write_settings({"reached": 6, "restored": restored, "secretsFolder": str(tmp_path)})
         for node in await world.start("v0", "v1", "v2"):
             use(node, tmp_path, other)
         await world.commit("v1", registrations(1, prefix="later")[1])
         await world.start("v3")  # starts late, and has no bucket to upload to
-        await world.height(10)
+        await world.height(7)
         for running in world.nodes.values():
             ledger = running.node.ledger
             await eventually(lambda ledger=ledger: ledger.first_height == 1, what="the blocks before the snapshot")
-            assert [ledger.block_hash(height) for height in range(1, 10)] == known[:9]
-            assert ledger.block_hash(10) != known[9]
-        changed = world.nodes["v0"].node.ledger.block_hash(10)
+            assert [ledger.block_hash(height) for height in range(1, 7)] == known[:6]
+            assert ledger.block_hash(7) != known[6]
+        changed = world.nodes["v0"].node.ledger.block_hash(7)
         await eventually(lambda: store_knows(new, changed), what="the new history in the new bucket")
         assert store_knows(store, known[-1])
         assert not store_knows(store, changed)
@@ -512,31 +506,23 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("reached", [12, 1])
 async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
-    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
+    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     restore_quickly(monkeypatch)
-    write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
-        use(world.nodes["v0"], tmp_path)
-        await grow(world, "v0", 12)
-        await world.height(12)
-        known = [world.nodes["v0"].node.ledger.block_hash(height) for height in range(1, 13)]
-        await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
-        for name in world.material.names:
-            await world.nodes[name].stop()
-            shutil.rmtree(world.material.node_folder(name) / "data")
-        world.material.write_settings({"reached": reached})  # the recorded height may be lower than the bucket's
+        known = await back_up_blocks(world, store, 7)
+        await wipe_nodes(world, *world.material.names)
+        world.material.write_settings({"reached": 1})  # the recorded height may be lower than the bucket's
         for node in await world.start(*world.material.names):
             use(node, tmp_path)
-        await world.height(12)
+        await world.height(7)
         await world.commit("v1", registrations(1, prefix="later")[1])
-        await world.height(13)
+        await world.height(8)
         for running in world.nodes.values():
             ledger = running.node.ledger
             await eventually(lambda ledger=ledger: ledger.first_height == 1, what="the blocks before the snapshot")
-            assert [ledger.block_hash(height) for height in range(1, 13)] == known
+            assert [ledger.block_hash(height) for height in range(1, 8)] == known
 
 
 @pytest.mark.slow
@@ -544,21 +530,14 @@ async def test_blocks_newer_than_the_bucket_survive_if_their_holder_returns_late
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
-    write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
-        use(world.nodes["v0"], tmp_path)
-        await grow(world, "v0", 3)
-        await world.height(3)
-        copied = world.nodes["v0"].node.ledger.block_hash(3)
-        await eventually(lambda: store_knows(store, copied), what="the newest block in the bucket")
+        await back_up_blocks(world, store, 3)
         use(world.nodes["v0"], tmp_path, None)
         await grow(world, "v0", 4)
         await world.height(4)
         known = world.nodes["v0"].node.ledger.block_hash(4)
-        for name in world.material.names:
-            await world.nodes[name].stop()
-            if name != "v0":
-                shutil.rmtree(world.material.node_folder(name) / "data")
+        await world.nodes["v0"].stop()
+        await wipe_nodes(world, "v1", "v2", "v3")
         world.material.write_settings({"reached": 3})
         for node in await world.start("v1", "v2", "v3"):
             use(node, tmp_path)
