@@ -17,13 +17,12 @@ import pytest
 import pytest_asyncio
 from typer._completion_shared import get_completion_script
 
-from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
-from agentworld_sandbox.scripts import build_script
-from tests.browser import Chromium, Firefox, Page, page
+from tests.browser import Chromium, Firefox, Page
 from tests.described import HARBOUR
 from tests.effort import few_of
+from tests.integration.pages import create_world, visiting
 from tests.integration.test_typescript_client import QUIET, SKIP_OWN_LIBRARY, project
-from tests.integration.worlds import LocalWorld, output_of, world
+from tests.integration.worlds import output_of
 from tests.js_packages import ROOT, run
 from tests.system_packages import provide
 from tests.waiting import until
@@ -36,14 +35,7 @@ PATIENT = "from agentworld_cli import completion; completion._TIMEOUT_SECONDS = 
 @contextlib.asynccontextmanager
 async def harbour(folder: Path) -> AsyncIterator[str]:
     """Run a world with the HARBOUR rules, and yield the URL of its gateway."""
-    artifact = {"configMapKeyRef": {"name": "harbour", "key": "harbour.wasm"}}
-    modules = [{"moduleId": "harbour", "version": "1.0.0", "artifact": artifact}]
-    async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("harbour.py", HARBOUR.encode())
-        beside = folder / "manifests" / "harbour"
-        beside.mkdir()
-        (beside / "harbour.wasm").write_bytes(code)
-        (beside / "manifest.json").write_text(json.dumps(manifest))
+    async with create_world(folder, "harbour", HARBOUR) as local:
         yield str((await local.up()).gateway)
 
 
@@ -56,7 +48,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_page_builds_action_forms_from_the_description(tmp_path: Path, browser: type[Page]) -> None:
-    async with page(tmp_path, browser) as seen, harbour(tmp_path) as gateway:
+    async with visiting(create_world(tmp_path, "harbour", HARBOUR), browser) as (seen, site):
 
         async def sent(kind: str, says: str, **fields: str) -> None:
             await seen.put("#kind", kind)
@@ -65,8 +57,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
             await seen.click("#details button", "Sign and submit")
             await seen.shows("#details [role=status]", says)
 
-        token = (tmp_path / "world" / DEFAULT_TOKEN_FILE).read_text().strip()
-        await seen.open(f"{gateway}/#token={token}")
+        await seen.open(site.link)
         await seen.shows("#details", "first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")
@@ -94,14 +85,13 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
         await seen.run("document.querySelector('[name=name]').focus()")
         steps = (("dry-run", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
-            await output_of(*words, "--key", str(key), "-g", gateway)
+            await output_of(*words, "--key", str(key), "-g", site.gateway)
         has_it = "document.querySelector('#kind').textContent.includes('purse.pay')"
-        await until(lambda: seen.run(has_it), "the form has the new action")
+        await seen.waits_for(has_it, "the form has the new action")
         being_typed = "`${kind.value} ${document.activeElement.name} ${document.activeElement.value}`"
         assert await seen.run(being_typed) == "harbour.sail name Ber", "new rules keep the fields that are unchanged"
         await sent("purse.pay", "there is nobody else of this name", to="eve", amount="1")
-        assert not seen.problems
-        said = await output_of("events", "action.taken", "-o", "json", "-g", gateway)
+        said = await output_of("events", "action.taken", "-o", "json", "-g", site.gateway)
     usual = {"to": "north", "name": "Ida", "slow": False, "crew": [], "depth": None, "load": {}, "more": "7"}
     assert [one["payload"] for one in map(json.loads, said.splitlines()) if one["kind"] == "harbour.sail"] == [
         usual,

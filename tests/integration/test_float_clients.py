@@ -1,20 +1,17 @@
-"""Floats pass through a real node, from and to the command line, both client libraries and the web page."""
+"""Floats pass through a real node, from and to the command line and both client libraries."""
 
 from __future__ import annotations
 
 import contextlib
 import csv
-import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import numpy as np
 
-from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
-from agentworld_sandbox.scripts import build_script
-from tests.browser import Chromium, page
-from tests.integration.worlds import LocalWorld, output_of, world
+from tests.integration.pages import create_world
+from tests.integration.worlds import output_of
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run as run_javascript
 
@@ -34,15 +31,7 @@ def sail(state, action, speed: float, drag: float = 0.5):
 @contextlib.asynccontextmanager
 async def sea(folder: Path, rules: str = RULES) -> AsyncIterator[str]:
     """Run a world with one module, and yield the URL of its gateway."""
-    modules = [
-        {"moduleId": "sea", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "sea", "key": "a.wasm"}}}
-    ]
-    async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("sea.py", rules.encode())
-        beside = folder / "manifests" / "sea"
-        beside.mkdir()
-        (beside / "a.wasm").write_bytes(code)
-        (beside / "manifest.json").write_text(json.dumps(manifest))
+    async with create_world(folder, "sea", rules) as local:
         yield str((await local.up()).gateway)
 
 
@@ -70,20 +59,3 @@ for (const speed of [2, 0.125]) console.log((await ivy.act("sea.sail", {{ speed 
         table = csv.DictReader((await command(gateway, "events", "sea.sailed")).splitlines())
         assert [row["speed"] for row in table] == ["0.5", "-0.25", "0.1", "1.5", "2.0", "0.125"]
         assert '"speed": float' in await command(gateway, "types", "python")
-
-
-async def test_page_submits_and_shows_floats(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, sea(tmp_path) as gateway:
-        token = (tmp_path / "world" / DEFAULT_TOKEN_FILE).read_text().strip()
-        await seen.open(f"{gateway}/#token={token}")
-        await seen.shows("#details", "first block")
-        await seen.click("#act", "Join")
-        await seen.click("#details button", "Join")
-        await seen.shows("#details button", "Sign and submit")
-        await seen.put("#kind", "sea.sail")
-        for speed, wind in (("1.125", "1.375"), ("2", "3.375")):
-            await seen.put("[name=speed]", speed)
-            await seen.click("#details button", "Sign and submit")
-            await seen.shows("#details [role=status]", f"sea returned {wind}")
-            await seen.shows("#modules", wind)
-        assert not seen.problems

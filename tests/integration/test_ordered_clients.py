@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
-from tests.browser import Chromium, page
+from tests.browser import Chromium
+from tests.integration.pages import create_world, join, submit, verify, visiting
+from tests.integration.test_float_clients import RULES as FLOAT_RULES
 from tests.integration.test_float_clients import command, sea
-from tests.integration.test_page_agents import join
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run as run_javascript
 
@@ -74,16 +74,19 @@ console.log(JSON.stringify(dicts.map((dict) => entries(dict).map(([key]) => key)
         assert json.loads(output) == [RESULT, RESULT, EVENT, ROW, ROW]
 
 
-async def test_page_shows_and_verifies_dicts_in_the_order_of_the_rule(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, sea(tmp_path, RULES) as gateway:
-        token = (tmp_path / "world" / DEFAULT_TOKEN_FILE).read_text().strip()
-        await seen.open(f"{gateway}/#token={token}")
+async def test_page_submits_floats_and_shows_and_verifies_dicts_in_the_order_of_the_rule(tmp_path: Path) -> None:
+    async with visiting(create_world(tmp_path, "sea", RULES + FLOAT_RULES), Chromium) as (seen, site):
+        await seen.open(site.link)
         await seen.shows("#details", "first block")
         await seen.click("#act", "Join")
         await join(seen, "ada")
         await seen.shows("#action-form button")
-        await seen.put("#kind", "sea.open")
-        await seen.click("#action-form button")
+        for speed, wind in (("1.125", "1.375"), ("2", "3.375")):
+            await submit(seen, "sea.sail", speed=speed)
+            await seen.shows("#details [role=status]", f"sea returned {wind}")
+            await seen.shows("#modules", wind)
+
+        await submit(seen, "sea.open")
         await seen.shows("#details [role=status]", "weight 1, 10 7, 2 5")
         await seen.shows("#own-view", "spot")
         names = "[...document.querySelectorAll('#own-view dt')].map((name) => name.textContent)"
@@ -91,10 +94,7 @@ async def test_page_shows_and_verifies_dicts_in_the_order_of_the_rule(tmp_path: 
         top = "[...document.querySelector('#own-view .tiles').children].map((tile) => tile.offsetTop)"
         assert await seen.run(top) == sorted(await seen.run(top))
         await seen.click("#events button", "10 7, seller ada, 2 5")
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .good", "receipt")
+        await verify(seen, "receipt")
         await seen.run("location.hash = 'row=sea/books/fish'")
         await seen.shows("#details", "spot 3, 4 10 7 2 5")
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .good", "These values match block", "books/fish")
-        assert not seen.problems
+        await verify(seen, "These values match block", "books/fish")

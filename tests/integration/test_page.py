@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
@@ -11,22 +10,20 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.submit import submit_all
-from agentworld_sandbox.scripts import build_script
-from tests.browser import Chromium, Firefox, Page, page
+from tests.browser import Chromium, Firefox, Page
+from tests.integration.pages import create_world, join, verify, visiting
 from tests.integration.worlds import LocalWorld, world
 from tests.waiting import until
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
 async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Path, browser: type[Page]) -> None:
-    async with page(tmp_path, browser) as seen, LocalWorld(tmp_path, world(1)) as local:
-        state = await local.up()
-        await seen.open(f"{state.gateway}/#token={local.token}")
+    async with visiting(LocalWorld(tmp_path, world(1)), browser) as (seen, site):
+        await seen.open(site.link)
         await seen.shows("#details .command", "agent.register")
 
         await seen.click("#act")
-        await seen.put("#details input", "ivy")
-        await seen.click("#join-form button")
+        await join(seen, "ivy")
         await seen.shows("#act", "ivy")
         await seen.shows("#agents > div", "ivy 0, 0")
         await seen.run("document.querySelector('#map').focus()")
@@ -40,8 +37,7 @@ async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Pa
         await seen.shows("#agents > div", "ivy 1, 0")
 
         await seen.click("#events button", "0, 0")  # the registration
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .good", "receipt", "block 1")
+        await verify(seen, "receipt", "block 1")
 
         await seen.click("#compare")
         await seen.shows("#live[aria-pressed=false]")
@@ -49,28 +45,12 @@ async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Pa
         await seen.put("#other", 1)
         await seen.shows("#changes li", "agent ivy position 0, 0 → 1, 0")
         shared = await seen.run("location.href")
-        assert shared.startswith(f"{state.gateway}/#1-2&action=")
+        assert shared.startswith(f"{site.gateway}/#1-2&action=")
         await seen.open(shared)
         await seen.click("#changes button", "0, 0 → 1, 0")
 
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .good", "Block 2", "aurora-0")
-        await seen.shows("#details code", state.genesis_hash)
-        assert not seen.problems
-
-
-async def test_the_page_does_not_look_healthy_before_the_gateway_has_answered(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
-        light = "getComputedStyle(document.querySelector('#state'), '::before').backgroundColor"
-        await seen.open(f"{gateway}/#token={local.token}")
-        await seen.shows("#state[data-leader]:not(.bad)")
-        healthy = await seen.run(light)
-
-        await seen.call("Emulation.setScriptExecutionDisabled", value=True)
-        await seen.open(f"{gateway}/?again")
-        await seen.shows("#state.unknown")
-        assert await seen.run(light) not in (healthy, None)
+        await verify(seen, "Block 2", "aurora-0")
+        await seen.shows("#details code", site.genesis_hash)
 
 
 BANK = """from agentworld import emit, on, start
@@ -86,30 +66,26 @@ def add(state, action):
 """
 
 
-async def test_module_state_shows_large_integers_exactly_and_one_line_per_entry(tmp_path: Path) -> None:
-    artifact = {"configMapKeyRef": {"name": "bank", "key": "bank.wasm"}}
-    modules = [{"moduleId": "bank", "version": "1.0.0", "artifact": artifact}]
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("bank.py", BANK.encode())
-        beside = tmp_path / "manifests" / "bank"
-        beside.mkdir()
-        (beside / "bank.wasm").write_bytes(code)
-        (beside / "manifest.json").write_text(json.dumps(manifest))
-        state = await local.up()
-        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
-            await ada.register()
-            for _ in range(2):
-                await ada.act("bank.add")
-        await seen.open(f"{state.gateway}/#token={local.token}")
+async def test_page_shows_large_integers_exactly_and_nested_data_with_its_owner(tmp_path: Path) -> None:
+    async with visiting(create_world(tmp_path, "bank", BANK)) as (seen, site), site.agent("ada") as ada:
+        await ada.register()
+        for _ in range(2):
+            await ada.act("bank.add")
+        await seen.open(site.link)
         await seen.shows("#events li", "added: gold 1,152,921,504,606,846,978")
         await seen.shows("#modules dd", "1,152,921,504,606,846,978")
         await seen.shows("#modules td.number", "1,152,921,504,606,846,978")
         await seen.shows("#modules .rows td", "client-2")
         height = "Math.max(...[...document.querySelectorAll('#modules .rows tr')].map((row) => row.offsetHeight))"
         assert await seen.run(height) < 30, "each client has one line, however much he knows"
-        await seen.open(f"{state.gateway}/#2-3")
+        await seen.open(f"{site.gateway}/#2-3")
         await seen.shows("#changes li", "gold 1,152,921,504,606,846,977 → 1,152,921,504,606,846,978 (+1)")
-        assert not seen.problems
+
+        await ada.act("object.create", object_id="lamp", data={"owner": "bob", "bulbs": {"left": {"watts": 40}}})
+        await seen.open(f"{site.gateway}/#object=lamp")
+        await seen.shows("#details h3", "bulbs")  # no level of headings is skipped
+        await seen.click("#compare")
+        await seen.shows("#changes li", "lamp", "owner ada", "owner bob")
 
 
 TOWN = """from agentworld import on, rows
@@ -132,18 +108,10 @@ def pay(state, action):
 
 
 async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: Path) -> None:
-    artifact = {"configMapKeyRef": {"name": "town", "key": "town.wasm"}}
-    modules = [{"moduleId": "town", "version": "1.0.0", "artifact": artifact}]
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("town.py", TOWN.encode())
-        beside = tmp_path / "manifests" / "town"
-        beside.mkdir()
-        (beside / "town.wasm").write_bytes(code)
-        (beside / "manifest.json").write_text(json.dumps(manifest))
-        state = await local.up()
-        await seen.open(f"{state.gateway}/#token={local.token}")
+    async with visiting(create_world(tmp_path, "town", TOWN)) as (seen, site):
+        await seen.open(site.link)
         await seen.shows("#modules article:has(p.soft)", "town 1.0.0")
-        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+        async with site.agent("ada") as ada:
             await ada.register()
             await ada.act("town.join")
             await seen.shows("#modules", "players 61 rows")
@@ -156,16 +124,14 @@ async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: P
         await seen.shows("#details tr:last-child", "ada 98")
         await seen.put("#details input", "ad")
         await seen.click("#details tr:nth-child(2) button", "ada")
-        await seen.click("#verify")
-        await seen.shows("#details [role=status] .good", "value", "block 4")
+        await verify(seen, "value", "block 4")
         await seen.click("#agents button", "ada")
         await seen.shows("#details", "players town gold 98")
         await seen.click("#events button", "town.pay")
         await seen.shows("#details .changes", "town players ada gold 99 → 98")
         await seen.shows("#details .changes", "town players 7 gold 8 → 9")
-        await seen.open(f"{state.gateway}/#2-4")
+        await seen.open(f"{site.gateway}/#2-4")
         await seen.shows("#changes li", "players ada gold 100 → 98 (−2)")
-        assert not seen.problems
 
 
 DESK = """
@@ -193,16 +159,9 @@ def expire(state, event):
 
 
 async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tmp_path: Path) -> None:
-    modules = [{"moduleId": "desk", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "desk", "key": "w"}}}]
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"modules": modules})) as local:
-        code, manifest = build_script("desk.py", DESK.encode())
-        beside = tmp_path / "manifests" / "desk"
-        beside.mkdir()
-        (beside / "w").write_bytes(code)
-        (beside / "manifest.json").write_text(json.dumps(manifest))
-        state = await local.up()
-        await seen.open(f"{state.gateway}/#token={local.token}")
-        async with connect(state.gateway, key=keys.generate(), agents=["ann", "bob"]) as agents:
+    async with visiting(create_world(tmp_path, "desk", DESK)) as (seen, site):
+        await seen.open(site.link)
+        async with connect(site.gateway, key=keys.generate(), agents=["ann", "bob"]) as agents:
             for agent in agents:
                 await agent.register()
                 await agent.act("desk.open", title="printer", priority="low")
@@ -213,14 +172,13 @@ async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tm
             await seen.click("#events button", "urgent")
             await seen.shows("#details", "title fire")
             action_id = await seen.run("document.querySelector('#events [aria-current]').parentNode.key.id")
-            await seen.shows("#details .command", f"agentworld debug {action_id} --gateway {state.gateway}")
+            await seen.shows("#details .command", f"agentworld debug {action_id} --gateway {site.gateway}")
             receipt = await agents[0].act("desk.open", title="coffee", priority="low")
         await seen.click("#events button", "late")
         height = await seen.run("document.querySelector('#events [aria-current]').parentNode.key.height")
         await seen.shows("#details .command", f"agentworld debug {height} --gateway")
-        await seen.open(f"{state.gateway}/#{receipt.height}")
+        await seen.open(f"{site.gateway}/#{receipt.height}")
         await seen.shows("#details tr", "ann desk.open", "title coffee")
-        assert not seen.problems
 
 
 OLD = """// A browser may have an empty page before the first one, which has no keys at all.
@@ -234,6 +192,7 @@ for (const name of window.SubtleCrypto ? ["generateKey", "importKey"] : []) {
 URL.canParse = AbortSignal.any = undefined;
 """
 INSECURE = "Object.defineProperty(Crypto.prototype, 'subtle', { get: () => undefined });"
+LIGHT = "getComputedStyle(document.querySelector('#state'), '::before').backgroundColor"
 FORGETFUL = "Object.defineProperty(window, 'indexedDB', { get: () => undefined });"
 
 
@@ -244,58 +203,52 @@ async def opened(seen: Page, address: str) -> None:
 
 
 async def test_missing_browser_features_are_explained_and_keys_fall_back_to_files(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        state = await local.up()
-        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+    async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
+        async with site.agent("ada") as ada:
             await ada.register()
-        await opened(seen, f"{state.gateway}/#token={local.token}")
+        await opened(seen, site.link)
+        await seen.shows("#state[data-leader]:not(.bad)")
+        healthy = await seen.run(LIGHT)
         for lack, token in ((OLD, "137"), (INSECURE, "https://")):
-            script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=lack)
-            await opened(seen, f"{state.gateway}/")
-            await seen.click("#verify")
-            await seen.shows("#details [role=status] .soft", token)  # not .bad, which means a failed proof
+            async with seen.running_first(lack):
+                await opened(seen, f"{site.gateway}/")
+            await verify(seen, token, verdict="soft")  # not "bad", which means a failed proof
             await seen.click("#act")
             await seen.click("#join-form button")
             await seen.shows("#join-form .bad", token)
-            await seen.call("Page.removeScriptToEvaluateOnNewDocument", **script)
 
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
-        script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=FORGETFUL)
-        await opened(seen, f"{state.gateway}/")
+        await seen.call("Page.addScriptToEvaluateOnNewDocument", source=FORGETFUL)
+        await opened(seen, f"{site.gateway}/")
         await seen.click("#act")
-        await seen.put("#details input", "ivy")
-        await seen.click("#join-form button")
+        await join(seen, "ivy")
         await seen.shows("#notice[data-topics=me]", "ivy", "key file")
         await seen.shows("#act", "ivy")
         file = tmp_path / "ivy.pem"
-
-        async def saved() -> bool:
-            return file.exists()
-
-        await until(saved, "the key is a file")
-        await opened(seen, f"{state.gateway}/")
+        await until(file.exists, "the key is a file")
+        await opened(seen, f"{site.gateway}/")
         await seen.click("#act")
         await seen.give("#details input[type=file]", file)
         await seen.click("#join-form button")
         await seen.shows("#act", "ivy")
-        assert not seen.problems
+
+        # The page does not look healthy before the gateway has answered.
+        await seen.call("Emulation.setScriptExecutionDisabled", value=True)
+        await seen.open(f"{site.gateway}/?again")
+        await seen.shows("#state.unknown")
+        assert await seen.run(LIGHT) not in (healthy, None)
 
 
 async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_from_filling(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"rules": 1})) as local:
-        state = await local.up()
-        rosa, bob = keys.generate(), keys.generate()
+    async with visiting(LocalWorld(tmp_path, world(1, genesis={"rules": 1}))) as (seen, site):
+        rosa = keys.generate()
         keys.save(rosa, tmp_path / "rosa.pem")
-        async with (
-            connect(state.gateway, key=rosa, agent="rosa") as before,
-            connect(state.gateway, key=bob, agent="bob") as friend,
-        ):
+        async with connect(site.gateway, key=rosa, agent="rosa") as before, site.agent("bob") as friend:
             await before.register(3, 4)
             await friend.register()
-            await opened(seen, f"{state.gateway}/#token={local.token}")
+            await opened(seen, site.link)
             await seen.click("#act")
-            await seen.put("#details input", "rosa")
-            await seen.click("#join-form button")
+            await join(seen, "rosa")
             await seen.shows("#join-form .bad", "rosa", "taken")
             await seen.put("#details input", "guest")
             await seen.give("#details input[type=file]", tmp_path / "rosa.pem")
@@ -314,4 +267,3 @@ async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_fr
                 assert all(receipt["ok"] for receipt in receipts), receipts
                 await seen.shows("#mail li", f"letter {part}-119")
                 await until(has_room, "old messages are removed")
-        assert not seen.problems

@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator
 from pathlib import Path
 
-import aiohttp
 import pytest
 
 from agentworld_client import keys
 from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
 from agentworld_client.agent import connect
-from tests.browser import Chromium, Page, page
+from tests.browser import Page
+from tests.integration.pages import confirm, join, submit, visiting
 from tests.integration.worlds import LocalWorld, resource, run_cli, world
 from tests.waiting import until
-
-
-async def join(seen: Page, name: str, **look: str) -> None:
-    """Wait for the join form, fill it in, and submit it."""
-    await seen.shows("#join-form button")
-    await seen.put("#details input", name)
-    for field, value in look.items():
-        await seen.put(f"#details [name={field}]", value)
-    await seen.click("#join-form button")
 
 
 async def switch(seen: Page, name: str) -> None:
@@ -34,9 +23,8 @@ async def switch(seen: Page, name: str) -> None:
 
 
 async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
-        await seen.open(f"{gateway}/#token={local.token}")
+    async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
+        await seen.open(site.link)
         await seen.click("#act")
         await seen.shows("#join-form small", "Safari")
         await seen.run("navigator.storage.persist = async () => (window.isPersisted = true), true")
@@ -46,47 +34,41 @@ async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: 
         await seen.click("#add-agent")
         await join(seen, "timo")
         await seen.shows("#details-title", "timo")
-        await seen.put("#details [name=to]", "Ivy ")
-        await seen.put("#details [name=body]", "is it you?")
-        await seen.click("#action-form button")
+        await submit(seen, to="Ivy ", body="is it you?")
         await seen.shows("#act", "timo · 1")
         assert await seen.run("document.title") == "(1) aurora"
 
         await switch(seen, "ivy")
         await seen.shows("#mail li", "timo is it you?")
         await seen.click("#mail button")
-        await seen.put("#details [name=body]", "it is")
-        await seen.click("#action-form button")
+        await submit(seen, body="it is")
         await seen.shows("#who", "timo · 1")
-        await seen.open(gateway)
+        await seen.open(site.gateway)
         await seen.click("#act", "ivy · 1")
         await seen.shows("#who", "timo · 1")
 
-        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+        async with site.agent("ada") as ada:
             (look,) = await ada.client.state_entries("object/")
             assert (look["key"], look["value"]["data"]) == ("object/ivy", {"icon": "🦊", "color": "teal"})
 
-        await seen.click("#leave")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#leave")
         await seen.shows("#notice[data-topics=me]", "ivy")
         await seen.shows("#details-title", "timo")
         await seen.click("#add-agent")
         await join(seen, "ivy")
         await seen.shows("#details-title", "ivy")
-        assert not seen.problems
 
 
 async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        await seen.open(f"{(await local.up()).gateway}/#token={local.token}")
+    async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
+        await seen.open(site.link)
         await seen.click("#act")
         await join(seen, "ivy")
         await seen.click("#add-agent")
         await join(seen, "timo")
         await seen.shows("#details-title", "timo")
         await seen.hold("agent/timo", most=1)
-        await seen.click("#leave")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#leave")
         await seen.shows("#notice[data-topics=me]", "timo")  # the page learns this from its second request
         await seen.click("#add-agent")
         await join(seen, "rosa")
@@ -97,25 +79,23 @@ async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) ->
         await seen.click("#join-form button")
         await seen.shows("#details-title", "una")
         await seen.shows("#who", "rosa")
-        assert not seen.problems
 
 
 async def test_importing_a_key_file_finds_the_agents_that_use_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
+    async with visiting(LocalWorld(tmp_path, world(1)), may_lose_requests=True) as (seen, site):
         keys.save(keys.generate(), tmp_path / "folk.pem")
         async with (
-            connect(gateway, key=tmp_path / "folk.pem", agents=["bob", "eve"]) as folk,
-            connect(gateway, agent="worker-3") as worker,
+            connect(site.gateway, key=tmp_path / "folk.pem", agents=["bob", "eve"]) as folk,
+            connect(site.gateway, agent="worker-3") as worker,
         ):
             for one in (*folk, worker):
                 await one.register(5, 5)
             (kept,) = (tmp_path / "home/agentworld/.agents").glob("aurora-*/worker-3.pem")
             (tmp_path / "other.pem").write_text("no key")
-            await seen.open(f"{gateway}/#token={local.token}")
+            await seen.open(site.link)
             await seen.click("#act")
             for file, shown in ((tmp_path / "other.pem", ["#join-form .bad", "Ed25519"]), (kept, ["#add-agent"])):
                 await seen.shows("#join-form button")
@@ -151,61 +131,37 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
             await seen.shows("#join-form .bad", "AgentKey")
             public_key = await seen.run("details.innerText.match(/[0-9a-f]{64}/)[0]")
             assignment = resource("AgentKey", "worker-3", world="aurora", agentId="worker-3", publicKey=public_key)
-            await local.apply(world(1), assignment)
+            await site.local.apply(world(1), assignment)
             await seen.click("#join-form button")
             await seen.shows("#details-title", "worker-3")
             await seen.run("governance.click()")
             await seen.click("#events button", "created proposal")
             await seen.shows("#details tr", "worker-3", public_key)
             await seen.click("#act")
-            await local.apply(
+            await site.local.apply(
                 world(1), resource("AgentKey", "worker-3", world="aurora", agentId="worker-3", banned=True)
             )
             await seen.shows("#notice[data-topics=me]", "worker-3", "banned")
-
-
-@contextlib.asynccontextmanager
-async def opened_by(profile: Path, address: str) -> AsyncIterator[Page]:
-    """Attach to the window that a page has opened at `address`. On exit, wait until it has closed."""
-    port = (profile / "DevToolsActivePort").read_text().splitlines()[0]
-    async with aiohttp.ClientSession() as session:
-
-        async def found() -> str | None:
-            async with session.get(f"http://127.0.0.1:{port}/json") as response:
-                targets = await response.json()
-            return next((one["webSocketDebuggerUrl"] for one in targets if one["url"].startswith(address)), None)
-
-        async with session.ws_connect(await until(found, "the other page is open")) as socket:
-            made = Chromium(socket)
-            reading = asyncio.create_task(made.read())
-            yield made
-            reading.cancel()
-
-        async def is_closed() -> bool:
-            return await found() is None
-
-        await until(is_closed, "the other page is closed")
 
 
 async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
-        by_name = gateway.replace("127.0.0.1", "localhost")
-        await seen.open(f"{gateway}/#token={local.token}")
+    async with visiting(LocalWorld(tmp_path, world(1)), may_lose_requests=True) as (seen, site):
+        by_name = site.gateway.replace("127.0.0.1", "localhost")
+        await seen.open(site.link)
         await seen.click("#act")
         await join(seen, "rosa")
         await seen.shows("#add-agent")  # her key has been stored by now
 
-        await seen.open(f"{by_name}/#token={local.token}")
+        await seen.open(f"{by_name}/#token={site.local.token}")
         await seen.click("#act")
         await seen.shows("#import-form button")
-        await seen.put("[name=address]", gateway)
+        await seen.put("[name=address]", site.gateway)
         for answer, shown in (("no", "#import-form .bad"), ("yes", "#add-agent")):
             await seen.click("#import-form button")
-            async with opened_by(tmp_path / "profile", gateway) as other:
+            async with seen.popup(site.gateway) as other:
                 await other.shows("dialog", by_name, "rosa")
                 button = f"document.querySelector('dialog button[value={answer}]')"
                 with contextlib.suppress(ConnectionError):  # the window closes
@@ -213,10 +169,10 @@ async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
             await seen.shows(shown)
 
         fork = ("--data", str(tmp_path / "fork"))
-        assert (await run_cli("fork", "--as", "taxed", "-g", gateway, *fork)).returncode == 0
-        await local.down()
+        assert (await run_cli("fork", "--as", "taxed", "-g", site.gateway, *fork)).returncode == 0
+        await site.local.down()
         try:
-            assert (await run_cli("up", "--detach", "--port", gateway.rpartition(":")[2], *fork)).returncode == 0
+            assert (await run_cli("up", "--detach", "--port", site.gateway.rpartition(":")[2], *fork)).returncode == 0
             token = (tmp_path / "fork" / DEFAULT_TOKEN_FILE).read_text().strip()
             await seen.open(f"{by_name}/#token={token}")
             await seen.shows("#world", "taxed")

@@ -19,7 +19,7 @@ from agentworld.history import read_history
 from agentworld.world import World
 from agentworld_node.api.page import PAGE_DIR
 from tests.browser import Chromium, page
-from tests.integration.test_page_viewing import has_all
+from tests.integration.pages import has_all
 from tests.prerequisites import needs_nodejs
 
 pytestmark = [pytest.mark.integration, needs_nodejs]

@@ -25,11 +25,10 @@ from agentworld_core.player_claims import provider_agent_id
 from agentworld_node.players import issuer_keys
 from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.ports import free_port
-from tests.browser import AWAIT_HANDSHAKES, CONNECTION_PROBLEMS, Chromium, Page, page
+from tests.browser import AWAIT_HANDSHAKES, Chromium, Page, page
 from tests.integration.delays import build_environment
 from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode, grant
-from tests.integration.test_page_access import PROMPT, is_visible, sign_in
-from tests.integration.test_page_agents import join
+from tests.integration.pages import PROMPT, confirm, is_visible, join, sign_in, submit, verify
 from tests.integration.test_typescript_access import constants, run, start
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.material import WORLD, Material, now_ms
@@ -148,17 +147,13 @@ async def node(process: ProtectedNode) -> ProtectedNode:
 @contextlib.asynccontextmanager
 async def browser(node: ProtectedNode, folder: Path) -> AsyncIterator[RecordingChromium]:
     assert node.policy.tls is not None
-    await asyncio.to_thread(folder.mkdir)
     async with page(folder, RecordingChromium, Chromium.trust_option(node.policy.tls.chain)) as tab:
-        assert isinstance(tab, RecordingChromium)
         yield tab
-        # Chromium logs every denied request and every connection that is cut. Anything else is a bug.
-        assert [problem for problem in tab.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
+        assert not tab.faults
 
 
 async def keep(seen: Page, word: str) -> None:
-    await seen.put("#action-form [name=word]", word)
-    await seen.click("#action-form button")
+    await submit(seen, word=word)
     await seen.shows("#action-form .good")
 
 
@@ -216,7 +211,7 @@ async def test_each_player_receives_only_its_own_secret(node: ProtectedNode, tmp
 
 async def test_anonymous_player_switches_agents_and_survives_a_restart(node: ProtectedNode, tmp_path: Path) -> None:
     await node.apply(clients=ClientRules(anonymous="Player", tokens=GRANTS))
-    async with browser(node, tmp_path / "browser") as seen:
+    async with browser(node, tmp_path) as seen:
         await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=800, deviceScaleFactor=1, mobile=True)
         await seen.open(f"{node.url}/")
         await seen.shows("#join-form")
@@ -230,14 +225,12 @@ async def test_anonymous_player_switches_agents_and_survives_a_restart(node: Pro
         await seen.shows("#sight-title", "di")
         await seen.shows("#events li", "visited", "cy")
         assert "sloe" not in (await seen.run("document.body.innerText")).lower()
-        await seen.click("#leave")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#leave")
         await seen.shows("#view", "SLOE")
 
         node.end()
         await seen.shows("#state.bad")
-        await seen.put("#action-form [name=word]", "rowan")
-        await seen.click("#action-form button")
+        await submit(seen, word="rowan")
         node.start()
         await seen.shows("#state:not(.bad)")
         await seen.shows("#action-form .good")
@@ -250,13 +243,13 @@ async def test_key_survives_a_reload_during_join_and_its_copy_finds_the_player(
 ) -> None:
     await node.apply(clients=ClientRules(anonymous="Player", tokens=GRANTS))
     key_file = tmp_path / "ned.pem"
-    async with browser(node, tmp_path / "browser") as seen:
+    async with browser(node, tmp_path) as seen:
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
         await seen.open(f"{node.url}/")
         await seen.click("#join-form [type=checkbox]")
         await seen.run(LOSE_RECEIPT)
         await join(seen, "ned")
-        await until(lambda: seen.run("Boolean(window.cut)"), "the name is registered")
+        await seen.waits_for("Boolean(window.cut)", "the name is registered")
         await until(lambda: key_file.exists() and key_file.stat().st_size, "the key is downloaded")
         await seen.open(f"{node.url}/")
         await seen.shows("#sight-title", "ned")
@@ -336,7 +329,7 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
     node: ProtectedNode, tmp_path: Path
 ) -> None:
     await accept_tickets(node)
-    async with browser(node, tmp_path / "browser") as seen, seen.another_tab() as other:
+    async with browser(node, tmp_path) as seen, seen.another_tab() as other:
         await asyncio.gather(seen.open(link(node, "gil")), other.open(link(node, "gil")))
         await keep(other, "date")
         await seen.shows("#view", "DATE")
@@ -354,8 +347,7 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
         async with seen.another_tab() as new_tab:  # like a restarted browser, it has no session storage
             await new_tab.open(f"{node.url}/")
             await new_tab.shows("#sight-title", "latecomer")
-            await new_tab.click("#leave")
-            await new_tab.click("dialog button[value=yes]")
+            await confirm(new_tab, "#leave")
             await other.shows("#enter-form", "has left")
             await new_tab.open(f"{node.url}/")
             await new_tab.click("#enter-form button", "Join again")
@@ -363,9 +355,8 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
 
         # The ticket ends after an action was committed, and before its receipt has arrived.
         await seen.run(LOSE_RECEIPT)
-        await seen.put("#action-form [name=word]", "kumquat")
-        await seen.click("#action-form button")
-        await until(lambda: seen.run("Boolean(window.cut)"), "the action is committed")
+        await submit(seen, word="kumquat")
+        await seen.waits_for("Boolean(window.cut)", "the action is committed")
         await accept_tickets(node, renewed := TicketKey.generate())
         await seen.run("cut()")
         await seen.shows(PROMPT, "new link")
@@ -375,14 +366,13 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
         await seen.shows("#action-form .good")
 
         await seen.click("#own-key summary")
-        await seen.click("#rekey-form button.main")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#rekey-form button.main")
         await seen.shows("#rekey-form .good")
         new_key = (await read_state(node, "agent/gil"))["public_key"]
         assert new_key != gil["public_key"]
         await seen.shows("#own-key code", new_key)
         await other.run(REKEY_IN_SCRIPT.replace("LINK", renewed_link))
-        last_key = await until(lambda: other.run("window.newKey"), "the script has replaced the key")
+        last_key = await other.waits_for("window.newKey", "the script has replaced the key")
         await seen.shows("#own-key code", last_key)
         await keep(other, "lychee")
         for tab in (seen, other):
@@ -395,16 +385,13 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
         await other.open(f"{node.url}/#token={TOKENS['auditors']}")
         await other.click("#events button", "gil has a new key")
         await other.shows("#details", new_key, last_key)
-        await other.click("#verify")
-        await other.shows("#details [role=status] .good")
+        await verify(other)
         await other.click("#agents > div button", "gil")
         await other.shows("#details tr", "Objects")  # the previous panel also has the key, and a button to verify
         await other.shows("#details code", last_key)
-        await other.click("#verify")
-        await other.shows("#details [role=status] .good", "value")
+        await verify(other, "value")
 
-        await seen.click("#sign-out")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#sign-out")
         await seen.shows(PROMPT)
 
 
@@ -420,7 +407,7 @@ async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(
         async with connect(link(node, path.stem), key=path, ca_file=tmp_path / "ca.crt") as agent:
             await agent.act("vault.keep", word=word)
 
-    async with browser(node, tmp_path / "browser") as seen:
+    async with browser(node, tmp_path) as seen:
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
         await seen.open(link(node, "lea"))
         await seen.click("#key-offer button", "Download key")
@@ -449,10 +436,9 @@ async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(
         # The client library stores a key that is not extractable, as the page of release 0.3.0 did.
         await seen.run(f"""void import("./page/client.js")
           .then(({{ connect }}) => connect({{ gateway: "{link(node, "max")}" }})).then(() => (window.done = true))""")
-        await until(lambda: seen.run("window.done"), "the key is stored")
+        await seen.waits_for("window.done", "the key is stored")
         await seen.open(link(node, "max"))
-        await seen.click("#key-offer button", "Replace and download key")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#key-offer button", "Replace and download key")
         await use_download(tmp_path / "max.pem", "plum")
         await seen.shows("#view", "PLUM")
 
@@ -471,7 +457,7 @@ async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_ph
     token, agent_id = issue(2**32), provider_agent_id(issuer, "hal")
     assert 7500 < len(token) <= 8000
     await accept_tickets(node, **settings)
-    async with browser(node, tmp_path / "browser") as seen:
+    async with browser(node, tmp_path) as seen:
 
         async def add_to_requests(value: str) -> None:
             await seen.call("Network.setExtraHTTPHeaders", headers={"Authorization": f"Bearer {value}"})
@@ -482,8 +468,7 @@ async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_ph
         await seen.shows("#state.bad ~ #more", "signing keys")
         await accept_tickets(node, **settings, issuer_keys=key_set)
         await seen.shows("#details-title", agent_id)
-        await seen.click("#sign-out")
-        await seen.click("dialog button[value=yes]")
+        await confirm(seen, "#sign-out")
         await seen.shows(PROMPT)
 
         await add_to_requests(token)
@@ -494,8 +479,7 @@ async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_ph
         assert token not in await seen.run("JSON.stringify([localStorage, sessionStorage])")
 
         await add_to_requests(issue(1))
-        await seen.put("#action-form [name=word]", "papaya")
-        await seen.click("#action-form button")
+        await submit(seen, word="papaya")
         await seen.shows("#state.bad ~ #more", "sign in again")
         await add_to_requests(token)
         await seen.shows("#action-form .good")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import shutil
 from collections.abc import AsyncIterator
@@ -14,10 +13,9 @@ import pytest_asyncio
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
-from tests.browser import CONNECTION_PROBLEMS, Chromium, page
+from tests.browser import Chromium, page
 from tests.integration.auction import create_auction
-from tests.integration.test_page_agents import join
-from tests.integration.test_page_explorer import EDIT_ANSWERS
+from tests.integration.pages import EDIT_ANSWERS, join, submit
 from tests.integration.test_page_werewolf import share
 from tests.integration.worlds import LocalWorld
 from tests.js_packages import install_packages
@@ -77,11 +75,12 @@ class Game:
         metrics = {"width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": size == PHONE}
         await self.seen.call("Emulation.setDeviceMetricsOverride", **metrics)
 
-    async def open_as_player(self, kind: str = "auction.bid") -> Chromium:
+    async def open_as_player(self, first_script: str = "") -> Chromium:
         await self.resize(PHONE)
-        await self.seen.open(self.player_url)
-        await self.seen.shows("#view", "cash")
-        await self.seen.put("#kind", kind)
+        async with self.seen.running_first(first_script):
+            await self.seen.open(self.player_url)
+            await self.seen.shows("#view", "cash")
+        await self.seen.put("#kind", "auction.bid")
         return self.seen
 
     async def open_as_owner(self) -> Chromium:
@@ -105,21 +104,12 @@ async def game(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Game]:
                 await bob.act("auction.bid", amount=price)
                 await bob.act("auction.close")
         async with page(folder, Chromium, Chromium.trust_option(certificate)) as seen:
-            assert isinstance(seen, Chromium)
             await seen.call("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
             await seen.open(links["player"])
             await join(seen, "maria")
             await seen.shows("#view", "cash")
             yield Game(local=local, seen=seen, owner_url=f"{gateway}/#token={local.token}", player_url=links["player"])
-            assert [problem for problem in seen.problems if not problem.startswith(CONNECTION_PROBLEMS)] == []
-
-
-@contextlib.asynccontextmanager
-async def running_first(seen: Chromium, source: str) -> AsyncIterator[None]:
-    """Run a script before the own scripts of each page that is opened within the context."""
-    script = await seen.call("Page.addScriptToEvaluateOnNewDocument", source=source)
-    yield
-    await seen.call("Page.removeScriptToEvaluateOnNewDocument", **script)
+            assert not seen.faults
 
 
 async def is_on_first_screen(seen: Chromium, selector: str) -> bool:
@@ -132,9 +122,7 @@ async def rectangle(seen: Chromium, selector: str) -> dict[str, float]:
 
 
 async def set_notes(seen: Chromium, **fields: Any) -> None:
-    await seen.put("#kind", "auction.note")
-    await seen.put("[name=fields]", json.dumps(fields))
-    await seen.click(BUTTON)
+    await submit(seen, "auction.note", fields=json.dumps(fields))
     await seen.shows(f"{RESULT}.good")
 
 
@@ -155,8 +143,7 @@ async def test_view_and_button_are_on_the_first_screen_of_a_phone(game: Game) ->
 
 
 async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: Game) -> None:
-    async with running_first(game.seen, WRONG_CLOCK):
-        seen = await game.open_as_player()
+    seen = await game.open_as_player(WRONG_CLOCK)
     await seen.shows("#view", "timeout_ms 600,000", "GMT+5:30")
     await seen.shows("#tables td time", "GMT+5:30")
     await seen.shows("#events li", "closes_at", "GMT+5:30")
@@ -219,8 +206,7 @@ async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_c
 async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: Game) -> None:
     seen = await game.open_as_player()
     for amount, shown in ((5000, [f"{RESULT}.bad", "only 1000 coins"]), (5, [f"{RESULT}.good"])):
-        await seen.put("[name=amount]", amount)
-        await seen.click(BUTTON)
+        await submit(seen, amount=amount)
         await seen.shows(*shown)
         button, result = await rectangle(seen, BUTTON), await rectangle(seen, RESULT)
         assert result["left"] > button["right"]
@@ -230,18 +216,12 @@ async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: G
     await seen.shows("#action-form [name=fields]")
 
 
-async def bid(seen: Chromium, amount: int) -> None:
-    await seen.put("[name=amount]", amount)
-    await seen.click(BUTTON)
-
-
 async def test_each_tap_without_a_connection_waits_visibly_and_gets_its_own_result(game: Game) -> None:
-    async with running_first(game.seen, SWITCHABLE_NETWORK):
-        seen = await game.open_as_player()
+    seen = await game.open_as_player(SWITCHABLE_NETWORK)
     await seen.run("window.isOffline = true")
     await seen.put("[name=remark]", "mine")
     for amount in (31, 32, 33):
-        await bid(seen, amount)
+        await submit(seen, amount=amount)
         await seen.shows("#taps li", f"amount {amount}")
     await seen.run("document.querySelector('#taps li:nth-child(2) .cancel').click()")
     await seen.shows("#taps [data-state=cancelled]", "amount 32")
@@ -253,17 +233,16 @@ async def test_each_tap_without_a_connection_waits_visibly_and_gets_its_own_resu
 
 
 async def test_tap_from_an_earlier_phase_is_sent_only_after_a_question(game: Game) -> None:
-    async with running_first(game.seen, SWITCHABLE_NETWORK):
-        seen = await game.open_as_player()
+    seen = await game.open_as_player(SWITCHABLE_NETWORK)
     await set_notes(seen, phase="night")
     await seen.shows("#view", "night")
     await seen.put("#kind", "auction.bid")
-    await bid(seen, 40)
+    await submit(seen, amount=40)
     await seen.shows("#view", "bid 40")
     await seen.shows(f"{RESULT}.good:not(.old)")
     await seen.run("window.isOffline = true")
     for amount in (41, 42):
-        await bid(seen, amount)
+        await submit(seen, amount=amount)
     await seen.shows("#taps [data-state=offline]")
     async with seen.another_tab() as other:
         await other.open(game.player_url)
@@ -281,8 +260,7 @@ async def test_tap_from_an_earlier_phase_is_sent_only_after_a_question(game: Gam
 
 
 async def test_player_reaches_events_from_long_ago(game: Game) -> None:
-    async with running_first(game.seen, LONG_ABSENCE):
-        seen = await game.open_as_player()
+    seen = await game.open_as_player(LONG_ABSENCE)
     await seen.shows("#own-pager button", "Older")
     assert "sold" not in await seen.run("events.innerText")
     await seen.click("#own-pager button")
@@ -308,10 +286,10 @@ async def test_player_bids_and_scrolls_the_events_with_the_keyboard(game: Game) 
     assert await seen.run(f"document.activeElement.matches('{BUTTON}')"), "the button has kept the focus"
     await tab_to("#events[tabindex='0']")
     await seen.press("End")
-    await until(lambda: seen.run("events.scrollTop"), "the events have scrolled")
+    await seen.waits_for("events.scrollTop", "the events have scrolled")
 
 
-async def test_owner_sees_each_row_once_and_a_chart_of_the_prices(game: Game) -> None:
+async def test_owner_sees_each_row_once_and_charts_of_the_prices_and_of_every_change(game: Game) -> None:
     seen = await game.open_as_owner()
     await seen.shows("#modules .chart", f"high {max(PRICES)} low {min(PRICES)}")
     assert await is_on_first_screen(seen, "#modules .chart")
@@ -323,9 +301,6 @@ async def test_owner_sees_each_row_once_and_a_chart_of_the_prices(game: Game) ->
     await seen.shows("#modules tr:nth-child(2)", f"bob {max(PRICES)}")
     assert await seen.run("document.activeElement.innerText") == "paid"
 
-
-async def test_chart_of_a_row_shows_every_change(game: Game) -> None:
-    seen = await game.open_as_owner()
     await seen.click("#modules td button", f"{1000 - sum(PRICES)}")
     await seen.shows("#details .chart:not(.partial)", f"high 1,000 low {1000 - sum(PRICES)}")
     path = await seen.run("document.querySelector('#details .steps').getAttribute('d')")
@@ -333,7 +308,7 @@ async def test_chart_of_a_row_shows_every_change(game: Game) -> None:
 
 
 async def test_overtaken_status_does_not_look_like_a_replay(game: Game) -> None:
-    async with running_first(game.seen, FAST_POLLS):
+    async with game.seen.running_first(FAST_POLLS):
         seen = await game.open_as_owner()
     await seen.shows("#state[data-leader]")
     await seen.run("window.polls = 0;" + EDIT_ANSWERS.replace("EDIT", OVERTAKEN_STATUS))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,9 +13,9 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.world.actions import MAX_COORDINATE
-from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.world_dir import WorldDir
 from tests.browser import Chromium, Firefox, Page, page
+from tests.integration.pages import create_world, visiting
 from tests.integration.worlds import LocalWorld, world
 from tests.waiting import until
 
@@ -62,15 +61,7 @@ RED, GREEN = "0xff0000ff", "0xff00ff00"
 
 
 def town(folder: Path, tax: int = 0) -> LocalWorld:
-    modules = [{"moduleId": "town", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "town", "key": "w"}}}]
-    folder.mkdir()
-    local = LocalWorld(folder, world(1, genesis={"modules": modules}))
-    code, manifest = build_script("town.py", TOWN.replace("TAX", str(tax)).encode())
-    beside = folder / "manifests" / "town"
-    beside.mkdir()
-    (beside / "w").write_bytes(code)
-    (beside / "manifest.json").write_text(json.dumps(manifest))
-    return local
+    return create_world(folder, "town", TOWN.replace("TAX", str(tax)))
 
 
 async def populate(gateway: str, count: int) -> None:
@@ -89,20 +80,19 @@ async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") ->
     """Wait until the map shows all `texts`, does not show `lacks`, and has a pixel of the given color."""
     script = f"{json.dumps(texts)}.every((text) => written.has(text)) && !written.has({json.dumps(lacks)})"
     script += f" && {HAS_COLOUR.replace('COLOUR', colour)}" if colour else ""
-    await until(lambda: seen.run(script), f"the map has {texts} {colour}, and not {lacks!r}")
+    await seen.waits_for(script, f"the map has {texts} {colour}, and not {lacks!r}")
 
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_path: Path, browser: type[Page]) -> None:
-    async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
-        state = await local.up()
-        (governor,) = WorldDir(local.data).signers("aurora-governance").values()
+    async with visiting(town(tmp_path), browser) as (seen, site):
+        (governor,) = WorldDir(site.local.data).signers("aurora-governance").values()
         helper = Agent(governor, world_id="aurora", actor_id="dev-town")
-        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+        async with site.agent("ada") as ada:
             await submit_all(ada.client, [helper.act("agent.register", {"position": [0, 0]})], wait=True)
             await ada.register(3, 4)
             await ada.act("town.earn", gold=5)
-            await seen.open(f"{state.gateway}/#token={local.token}")
+            await seen.open(site.link)
             await seen.shows(".town #agents-title span", "1")
             await seen.run(f"{{ {WRITTEN} }}")
             await map_has(seen, "ada", "pond", lacks="dev-town")
@@ -123,14 +113,12 @@ async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_pa
             await ada.act("agent.leave")
             await map_has(seen, lacks="Queen Ada (ada)")
             await seen.shows("#empty")
-        assert not seen.problems
 
 
 async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
-        state = await local.up()
-        await populate(state.gateway, 150)
-        await seen.open(f"{state.gateway}/#token={local.token}")
+    async with visiting(town(tmp_path)) as (seen, site):
+        await populate(site.gateway, 150)
+        await seen.open(site.link)
         await seen.shows(".town #agents-title span", "100 of 150")
         await seen.shows("#figures", "median 745")
         assert await seen.run("document.querySelector('#agents > div').offsetHeight") < 30, "a long text is cut"
@@ -142,7 +130,7 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
             await seen.click("#columns button", "near")
         await seen.shows("#agents > div:first-child", "p149")
 
-        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+        async with site.agent("ada") as ada:
             await ada.register(90, 90)
             for gold in (7, 5000, -1000):
                 await ada.act("town.earn", gold=gold)
@@ -156,31 +144,25 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
         await seen.click("#close")
         await seen.click("#modules td button", "153")
         await seen.shows("#details", "last 153 high 153 low 0")
-        assert not seen.problems
 
 
 async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
-        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+    async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
+        async with site.agent("ada") as ada:
             people = [Agent(ada.agent.signer, world_id="aurora", actor_id=f"p{number:04}") for number in range(1001)]
             await submit_all(ada.client, [one.act("agent.register", {"position": [0, 0]}) for one in people], wait=True)
-            await seen.open(f"{gateway}/#token={local.token}")
+            await seen.open(site.link)
             await seen.shows("#agents-title", "100 of 1,001")
             await ada.register(1, 1)
         await seen.shows("#agents > div:first-child", "ada")
         assert await seen.run("agents.children.length") < 50
         await seen.run("agents.closest('.scroll').scrollTop = 20")
         await seen.shows("#agents > div:last-child", "p0098")
-        assert not seen.problems
 
 
-async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
-    tmp_path: Path,
-) -> None:
-    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
-        gateway = (await local.up()).gateway
-        async with connect(gateway, key=keys.generate(), agent="far") as far:
+async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(tmp_path: Path) -> None:
+    async with visiting(town(tmp_path)) as (seen, site):
+        async with site.agent("far") as far:
             people = [Agent(far.agent.signer, world_id="aurora", actor_id=f"p{number}") for number in range(81)]
             coming = [
                 one.act("agent.register", {"position": [at % 9 * 7, at // 9 * 7]}) for at, one in enumerate(people)
@@ -190,7 +172,7 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
             )
             await far.register(1_000_000, 0)
         await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=760, deviceScaleFactor=2, mobile=True)
-        await seen.open(f"{gateway}/#token={local.token}")
+        await seen.open(site.link)
         await seen.shows("#far", "1 ")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "p0", "p40", "p80", lacks="far")
@@ -199,54 +181,47 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
         await map_has(seen, "far")
 
         await seen.click("#fit")
-        await until(lambda: seen.run("events.textContent.includes('p80')"), "the page has read what happened before")
+        await seen.waits_for("events.textContent.includes('p80')", "the page has read what happened before")
         await seen.click("#act")
         await seen.click("#join-form button")
         await seen.shows("#kind", "town.crown town.earn")
         assert await seen.run("kind.value") == "town.earn"
-        assert not seen.problems
 
 
 async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
-        gateway = (await local.up()).gateway
-        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+    async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
+        async with site.agent("ada") as ada:
             await ada.register(MAX_COORDINATE, MAX_COORDINATE)
             await ada.act("object.create", object_id="ada", data={"color": "lime"})
-        await seen.open(f"{gateway}/#token={local.token}")
+        await seen.open(site.link)
         await seen.shows("#agents > div", "ada")
         await seen.run(f"{{ {WRITTEN} }}")
         await map_has(seen, "ada")
         await seen.run("{ written.clear(); for (const _ of [1, 2, 3]) document.querySelector('#in').click(); }")
         await map_has(seen, "ada")
-        assert not seen.problems
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def taxed_url(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
     """The address of the page of a town with three agents and a tax, for tests that do not change it."""
-    async with town(tmp_path_factory.mktemp("taxed") / "town", 50) as local:
+    async with town(tmp_path_factory.mktemp("taxed"), 50) as local:
         gateway = (await local.up()).gateway
         await populate(gateway, 3)
         yield f"{gateway}/#token={local.token}"
 
 
 async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Path, taxed_url: str) -> None:
-    async def saved() -> Path | None:
-        return await asyncio.to_thread(next, Path.glob(tmp_path, "aurora-*.json"), None)
-
-    async with page(tmp_path, Chromium) as seen, town(tmp_path / "free") as free:
+    async with visiting(town(tmp_path)) as (seen, free):
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
-        gateway = (await free.up()).gateway
-        await populate(gateway, 4)
-        for url in (taxed_url, f"{gateway}/#token={free.token}"):
+        await populate(free.gateway, 4)
+        for url in (taxed_url, free.link):
             await seen.open(url)
             await seen.shows("#agents > div", "p002")
             await seen.click("#compare")
             await seen.shows("#changes li:has(.added)", "agent p002")
             if url == taxed_url:
                 await seen.click("#save")
-                file = await until(saved, "the moment is a file")
+                file = await until(lambda: next(tmp_path.glob("aurora-*.json"), None), "the moment is a file")
         broken = tmp_path / "broken.json"
         for text in ("<html>", "{}", file.read_text().replace('"position":[', '"position":["far",')):
             broken.write_text(text)
@@ -259,7 +234,6 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
         await seen.shows("#changes li", "people p002 gold 10 → 20 (+10)")
         await seen.shows("#changes li:has(.added)", "agent p003")
         assert "-" not in await seen.run("location.hash"), "the address names no block of another world"
-        assert not seen.problems
 
 
 async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path: Path, taxed_url: str) -> None:
@@ -282,5 +256,5 @@ async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_pa
         await seen.shows("#notice[data-topics~=loading]", "block 1")
         await seen.click("#live")
         await seen.run("release()")
-        await until(lambda: seen.run("notice.hidden"), "the notice of a reading that was given up is gone")
+        await seen.waits_for("notice.hidden", "the notice of a reading that was given up is gone")
         assert not seen.problems

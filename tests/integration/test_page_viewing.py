@@ -28,8 +28,8 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.ids import peer_id_of
 from tests import processes
 from tests.browser import Chromium, page
+from tests.integration.pages import has_all
 from tests.integration.worlds import CLI, LocalWorld, run_cli, world
-from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -39,6 +39,7 @@ start({"frogs": 0})
 def grow(pond):
     pond["frogs"] += 1
 """
+HAS_CONTROLS = "['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())"
 
 
 def pond(folder: Path, *, native: bool = False) -> World:
@@ -61,15 +62,6 @@ def url_in(line: bytes) -> str:
     return re.findall(r"http://[\w.]+:\d+/#token=\w+", line.decode())[0]
 
 
-async def has_all(url: str, run: World) -> None:
-    async with GatewayClient(url) as client:
-
-        async def look() -> bool:
-            return (await client.status())["head"]["state_root"] == run.state_root
-
-        await until(look, "the page has the last block")
-
-
 @pytest.mark.parametrize("native", [False, True])
 async def test_page_follows_an_in_process_world_while_it_runs(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], native: bool
@@ -89,7 +81,7 @@ async def test_page_follows_an_in_process_world_while_it_runs(
             await seen.shows("#modules", "300")
             await seen.put("#height", 124)
             await seen.shows("#modules", "123")
-            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not await seen.run(HAS_CONTROLS)
             assert not seen.problems
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", urlsplit(shown.url).port))
@@ -171,5 +163,4 @@ async def test_observer_serves_a_read_only_page(tmp_path: Path, monkeypatch: pyt
                     assert line
                 await seen.open(url_in(line))
                 await seen.shows("#events", "ada")
-                controls = "['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())"
-                assert not await seen.run(controls), name
+                assert not await seen.run(HAS_CONTROLS), name

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import pty
 import re
@@ -19,9 +18,9 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_sandbox.scripts import build_script
 from agentworld_util.clock import unix_ms
-from tests.browser import Chromium, Firefox, Page, page
+from tests.browser import Chromium, Firefox, Page
+from tests.integration.pages import create_world, visiting
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, verify, world
 from tests.waiting import until
 
@@ -31,15 +30,7 @@ INN = "from agentworld import *\n@every_beat()\ndef ask(inn):\n    emit('inn.ask
 
 
 def inn(folder: Path, validators: int = 1, beat: str = "1s") -> LocalWorld:
-    artifact = {"configMapKeyRef": {"name": "inn", "key": "inn.wasm"}}
-    modules = [{"moduleId": "inn", "version": "1.0.0", "artifact": artifact}]
-    local = LocalWorld(folder, world(validators, genesis={"modules": modules, "beat": beat}))
-    code, manifest = build_script("inn.py", INN.encode())
-    beside = folder / "manifests" / "inn"
-    beside.mkdir()
-    (beside / "inn.wasm").write_bytes(code)
-    (beside / "manifest.json").write_text(json.dumps(manifest))
-    return local
+    return create_world(folder, "inn", INN, validators=validators, genesis={"beat": beat})
 
 
 async def beats_pass(client: GatewayClient, count: int) -> None:
@@ -167,19 +158,17 @@ async def test_time_control_takes_the_default_token_and_opens_nothing_else(tmp_p
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
 async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser: type[Page]) -> None:
-    async with page(tmp_path, browser) as seen, inn(tmp_path) as local:
-        gateway = (await local.up()).gateway
-        await seen.open(f"{gateway}/#token={local.token}")
+    async with visiting(inn(tmp_path), browser) as (seen, site):
+        await seen.open(site.link)
         await seen.click("#pause", "Pause world")
         await seen.shows("#pace", "Paused after beat")
-        beat = (await local.control().time({"do": "step"}))["beat"]
+        beat = (await site.local.control().time({"do": "step"}))["beat"]
         await seen.shows("#pace", f"Paused after beat {beat}")
         await seen.click("#step")
         await seen.shows("#pace", f"Paused after beat {beat + 1}")
         await seen.run("{ faster.value = 5; faster.dispatchEvent(new Event('change')); }")
         await seen.click("#pause", "Resume world")
         await seen.shows("#pace", "5\N{MULTIPLICATION SIGN}")
-        assert not seen.problems
 
 
 async def test_dev_hotkeys_control_time_and_rules_reload_during_a_pause(tmp_path: Path) -> None:
