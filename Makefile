@@ -80,21 +80,21 @@ FIRST_STAGES = static $(if $(SKIP_PASSED),,test)
 CLUSTER_STAGES = cluster-images cluster e2e
 # The tests of real processes often wait. The lanes start together, so that the others can use the cores meanwhile.
 HALF_CORES = $$((($(CORES) + 1) / 2))
-OTHER_LANES = --lane process-tests \
-  --lane "previous-release PROCESSES=$(HALF_CORES)" compat chart other-engines newest-python \
-  --lane "unit PROCESSES=$(CORES)" "simulation PROCESSES=$(CORES) SEEDS=$(SEEDS)"
+OTHER_LANES = --lane process-tests newest-python \
+  --lane browser-tests "previous-release PROCESSES=$(HALF_CORES)" chart \
+  --lane "unit PROCESSES=$(CORES)" compat other-engines "simulation PROCESSES=$(CORES) SEEDS=$(SEEDS)"
 test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
 test-all: ## Lint, types and all tests except the long ones; needs root, Go and micromamba, or Docker and kind
 	@$(CLUSTER_TOOL) check
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) $(FIRST_STAGES) --lane $(CLUSTER_STAGES) browser-tests $(OTHER_LANES)
+	@$(RUN_STAGES) $(FIRST_STAGES) --lane $(CLUSTER_STAGES) $(OTHER_LANES)
 
 .PHONY: test-without-cluster
 test-without-cluster: ## The stages of `make test-all` that need no cluster
 	@$(MAKE) setup kubernetes-tools REQUIRE=1
-	@$(RUN_STAGES) $(FIRST_STAGES) --lane browser-tests $(OTHER_LANES)
+	@$(RUN_STAGES) $(FIRST_STAGES) $(OTHER_LANES)
 
 .PHONY: test-with-cluster
 test-with-cluster: ## The other stages of `make test-all`
@@ -206,8 +206,7 @@ mutations: setup ## Inject each known bug into the simulators, and report how ma
 integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
-# `make test-all` runs `make integration` in two parts, in different lanes. The part with browsers must not run beside
-# the tests of clusters: Chromium aborts its requests whenever a network interface changes.
+# `make test-all` runs `make integration` in two parts, in different lanes.
 BROWSER_TESTS = $(sort $(shell grep -rl --include='test_*.py' tests.browser tests/integration))
 
 .PHONY: browser-tests

@@ -87,8 +87,7 @@ def describe_ages(ages: Mapping[str, float]) -> str:
 def lane_of(file: str) -> str:
     """Return the lane of a file. The lanes run at the same time, and each runs one file after the other."""
     directory = Path(file).parts[1]
-    # Chromium aborts its requests whenever a cluster changes a network interface.
-    if directory in ("cluster", "e2e") or "tests.browser" in Path(file).read_text(encoding="utf-8"):
+    if directory in ("cluster", "e2e"):
         return "cluster"
     return "computing" if directory in ("simulation", "unit") else "processes"
 

@@ -7,6 +7,9 @@ import shutil
 import subprocess
 from collections.abc import Mapping
 
+APT_GET = ("flock", "--timeout=1800", "/var/lib/apt", "apt-get")
+"""The lanes of the tests and the local cluster take this lock, because `apt-get update` does not wait for another."""
+
 
 def provide(tools: Mapping[str, str]) -> str | None:
     """Install the Debian packages of missing programs, if running as root with apt-get.
@@ -18,9 +21,9 @@ def provide(tools: Mapping[str, str]) -> str | None:
     if missing and os.geteuid() == 0 and shutil.which("apt-get"):
         packages = " ".join(missing).split()
         options = ("-qq", "-o", "DPkg::Lock::Timeout=300", "-o", "Acquire::http::Timeout=20")
-        install = ["apt-get", "install", *options, "-y", "--no-install-recommends", *packages]
+        install = [*APT_GET, "install", *options, "-y", "--no-install-recommends", *packages]
         environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-        for command in (["apt-get", "update", *options], install):
+        for command in ([*APT_GET, "update", *options], install):
             subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=False)
         missing = _missing(tools)
     if missing:

@@ -6,8 +6,6 @@ from pathlib import Path
 
 from .commands import DEFAULT_TIMEOUT_SECONDS, ClusterError, run
 from .progress import step
-from .settings import cache_dir
-from .slots import locked
 
 # The package that provides each required program.
 PROGRAMS = {
@@ -25,6 +23,8 @@ PROGRAMS = {
     "mmdebstrap": "mmdebstrap",
     "busybox": "busybox-static",
 }
+APT_GET = ("flock", "--timeout=1800", "/var/lib/apt", "apt-get")
+"""Runs one apt-get at a time. The lanes of the tests install packages too, and `apt-get update` does not wait."""
 
 
 def find(program: str) -> str | None:
@@ -49,13 +49,9 @@ def install() -> None:
         return
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
         raise ClusterError("install these Debian packages or their equivalents: " + " ".join(packages))
-    with (
-        # `apt-get update` fails instead of waiting for another one.
-        locked(cache_dir() / "debian.lock", waiting_for="another installation of Debian packages"),
-        step("installing " + " ".join(packages)),
-    ):
+    with step("installing " + " ".join(packages)):
         environment = {"DEBIAN_FRONTEND": "noninteractive"}
-        run(["apt-get", "update", "-qq"], env=environment)
+        run([*APT_GET, "update", "-qq"], env=environment)
         # On a new machine, automatic updates may hold the dpkg lock.
         lock_timeout = ["-o", f"DPkg::Lock::Timeout={DEFAULT_TIMEOUT_SECONDS}"]
-        run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *lock_timeout, *packages], env=environment)
+        run([*APT_GET, "install", "-y", "-qq", "--no-install-recommends", *lock_timeout, *packages], env=environment)
