@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
+import itertools
 import random
 
-from wirespec.edge_signatures import BASE, OF_ORDER_8, ORDER, P, add, encode_point, multiply, point_at
+from wirespec.edge_signatures import BASE, NEUTRAL, OF_ORDER_8, ORDER, P, add, encode_point, multiply, point_at
 
 OF_SMALL_ORDER = [multiply(factor, OF_ORDER_8) for factor in range(8)]
+_DOUBLINGS_OF_BASE = list(itertools.accumulate(range(252), lambda point, _: add(point, point), initial=BASE))
+
+
+def _multiply_base(factor: int) -> tuple[int, int]:
+    """Return ``multiply(factor, BASE)`` for a factor below ORDER, without repeating the doublings."""
+    return functools.reduce(add, (point for bit, point in enumerate(_DOUBLINGS_OF_BASE) if factor >> bit & 1), NEUTRAL)
 
 
 def _sign(data: bytes, *, key: bytes, commitment: bytes, secret: int, nonce: int, extra_orders: int = 0) -> bytes:
@@ -24,7 +32,7 @@ def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
     """
     rng = random.Random(seed)
     secret, nonce = rng.randrange(ORDER), rng.randrange(ORDER)
-    own, first = multiply(secret, BASE), multiply(nonce, BASE)
+    own, first = _multiply_base(secret), _multiply_base(nonce)
     found = []
     for in_key in OF_SMALL_ORDER:
         for in_point in OF_SMALL_ORDER:
@@ -39,8 +47,8 @@ class CraftedSigner:
 
     def __init__(self, secret: int, nonce: int, *, in_key: int, in_commitment: int):
         self._secret, self._nonce = secret, nonce
-        self.public_key = encode_point(add(multiply(secret, BASE), OF_SMALL_ORDER[in_key]))
-        self._commitment = encode_point(add(multiply(nonce, BASE), OF_SMALL_ORDER[in_commitment]))
+        self.public_key = encode_point(add(_multiply_base(secret), OF_SMALL_ORDER[in_key]))
+        self._commitment = encode_point(add(_multiply_base(nonce), OF_SMALL_ORDER[in_commitment]))
 
     def sign(self, data: bytes, *, extra_orders: int = 0) -> bytes:
         """Return a signature that is valid up to the cofactor. With ``extra_orders``, its scalar is not canonical."""

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
+
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
@@ -89,9 +92,17 @@ def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypa
 
 
 def check_verdict(key, signature, data):
-    expected = openssl_accepts(key, signature, data)
+    expected = signing.openssl_accepts(key, signature, data)
     assert verify_bytes(key, signature, data) is expected
     return expected
+
+
+@pytest.fixture(scope="module", autouse=True)
+def openssl_asked_once():
+    """Keep the last verdict of OpenSSL, which ``check_verdict`` and ``verify_bytes`` both ask for."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(signing, "openssl_accepts", functools.lru_cache(maxsize=1)(openssl_accepts))
+        yield
 
 
 @pytest.mark.slow
@@ -99,8 +110,7 @@ def test_known_edge_cases_get_the_verdict_of_openssl():
     cases = [case for seed in range(3) for case in mixed_signatures(seed)]
     cases += [
         (key, point + scalar.to_bytes(32, "little"), digest(key))
-        for key in odd_encodings()
-        for point in odd_encodings()
+        for key, point in itertools.product(dict.fromkeys(odd_encodings()), repeat=2)
         for scalar in (0, 1, ORDER)
     ]
     assert {check_verdict(*case) for case in cases} == {True, False}

@@ -58,9 +58,7 @@ def downloading(second: int) -> dict[str, Any]:
     ],
 )
 def test_a_lasting_symptom_is_reported_with_its_figures(fields: Fields, description: str) -> None:
-    link = judge_link(sampled(fields))
-    assert link is not None
-    assert link.describe() == description
+    assert judge_link(sampled(fields)).describe() == description
 
 
 HEALTHY: dict[str, Fields] = {

@@ -130,12 +130,17 @@ def plain(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
-def test_message_vector_has_the_stated_encoding_and_content_id(entry: dict[str, Any]) -> None:
+def test_message_vector_has_the_stated_encoding_and_content_id_and_round_trips(entry: dict[str, Any]) -> None:
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
     assert cbor2.loads(data) == plain(entry["value"])
     assert cbor2.dumps(plain(entry["value"]), canonical=True) == data, "another library's canonical form is the same"
+    message = decode(BY_NAME[entry["name"]], data)
+    assert encode(message) == data
+    if entry["name"] != "certificate":
+        for signature in entry.get("signatures", ()):
+            assert signed_bytes(message).hex() == signature["signed_bytes"]
 
 
 @pytest.mark.parametrize("entry", [entry for entry in FILE["messages"] if "signatures" in entry], ids=case_of)
@@ -280,16 +285,6 @@ def test_key_hash_and_wire_code_vectors_are_correct() -> None:
 
 
 # The project's codec agrees with the vector file
-
-
-@pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
-def test_codec_round_trips_each_message_vector(entry: dict[str, Any]) -> None:
-    data = bytes.fromhex(entry["encoding"])
-    message = decode(BY_NAME[entry["name"]], data)
-    assert encode(message) == data
-    if entry["name"] != "certificate":
-        for signature in entry.get("signatures", ()):
-            assert signed_bytes(message).hex() == signature["signed_bytes"]
 
 
 @pytest.mark.parametrize("entry", FILE["refusals"], ids=lambda entry: f"{entry['decode_as']}: {entry['why']}")

@@ -32,7 +32,7 @@ from agentworld_core.consensus.events import (
 )
 from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import ActionBatch, Directory, ProposalBody, Round, Vote, WorldBlock
+from agentworld_core.messages import PREVOTE, ActionBatch, Directory, ProposalBody, Round, Vote, WorldBlock
 from agentworld_core.ordering.mempool import draft_batch
 from agentworld_core.signing import sign
 from tests.unit.core.membership.worlds import WORLD, first_directory, signer
@@ -188,6 +188,13 @@ class Bench:
     def propose(self, body: ProposalBody) -> list[Effect]:
         """Deliver a proposal from the network, and return the resulting effects."""
         return self.give(ProposalReceived(body))
+
+    def lock(self) -> ProposalBody:
+        """Deliver the first proposal of ``b`` and a quorum of prevotes for it, and return the proposal."""
+        body = proposal("b", R(1, 0))
+        self.propose(body)
+        self.hear(*(vote(name, R(1, 0), PREVOTE, body) for name in "bc"))
+        return body
 
     def fire(self, kind: str) -> list[Effect]:
         """Fire the newest timer of the given kind, and return the resulting effects."""

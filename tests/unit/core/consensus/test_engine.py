@@ -30,7 +30,6 @@ from agentworld_core.consensus.events import (
     WorkPending,
 )
 from agentworld_core.consensus.height import MAX_OWN_VOTES
-from agentworld_core.membership.directory import CRASH
 from agentworld_core.messages import PRECOMMIT, PREVOTE
 from agentworld_core.signing import sign
 from tests.unit.core.consensus.bench import FOUR, Bench, R, make_block, only, proposal, vote
@@ -77,7 +76,6 @@ def test_precommit_is_persisted_with_the_locked_block_and_its_prevotes() -> None
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     persist = only(bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body)), PersistVote)[-1]
-    assert persist.lock is not None
     assert (persist.lock.round, persist.lock.body.block) == (R(1, 0), body.block)
     assert [item.validator_id for item in persist.lock.polka] == ["a", "b", "c"]
     assert bench.disk_votes[0][1] is None
@@ -214,9 +212,8 @@ def test_blocks_from_terms_below_the_parent_block_get_no_vote() -> None:
 
 
 def test_lock_rejects_other_blocks_until_a_later_prevote_quorum() -> None:
-    bench, first = Bench(), proposal("b", R(1, 0))
-    bench.propose(first)
-    bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
+    bench = Bench()
+    first = bench.lock()
     bench.give(LeaseObserved(2, "c"))
     other = proposal("c", R(2, 0), mark="other")
     assert sent_votes(bench.propose(other)) == [(PREVOTE, None)]
@@ -227,9 +224,8 @@ def test_lock_rejects_other_blocks_until_a_later_prevote_quorum() -> None:
 
 
 def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
-    bench, first = Bench(), proposal("b", R(1, 0))
-    bench.propose(first)
-    bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
+    bench = Bench()
+    bench.lock()
     bench.give(LeaseObserved(2, "c"))
     bench.give(LeaseObserved(3, "d"))
     other = proposal("c", R(2, 0), mark="other")
@@ -240,9 +236,8 @@ def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
 
 
 def test_leader_reproposes_a_block_that_a_quorum_prevoted() -> None:
-    bench, first = Bench(), proposal("b", R(1, 0))
-    bench.propose(first)
-    bench.hear(vote("b", R(1, 0), PREVOTE, first), vote("c", R(1, 0), PREVOTE, first))
+    bench = Bench()
+    first = bench.lock()
     sent = only(bench.give(LeaseObserved(2, "a")), BroadcastProposal)[0].body
     assert sent.block == first.block
     assert (sent.proposal.valid_term, sent.proposal.valid_attempt) == (1, 0)
@@ -284,7 +279,6 @@ def test_flood_of_double_votes_records_one_proof_in_bounded_memory() -> None:
     ]
     assert len(found) == 1
     voting = bench.engine._voting
-    assert voting is not None
     assert len(voting.book._reported) == 1
 
 
@@ -295,7 +289,6 @@ def test_flood_of_votes_under_our_own_key_uses_bounded_memory() -> None:
     for attempt in range(1, 1000):
         bench.hear(vote("a", R(1, attempt), PREVOTE, None))
     voting = bench.engine._voting
-    assert voting is not None
     assert len(voting.own.votes) <= MAX_OWN_VOTES
 
 
@@ -365,14 +358,6 @@ def test_quorum_is_counted_by_weight() -> None:
     assert only(bench.hear(vote("b", R(1, 0), PRECOMMIT, body)), Commit)
 
 
-def test_crash_fault_model_needs_only_a_majority() -> None:
-    three = first_directory({"a": 1, "b": 1, "c": 1}, fault_model=CRASH)
-    bench, body = Bench(directory=three), proposal("b", R(1, 0))
-    bench.propose(body)
-    bench.hear(vote("b", R(1, 0), PREVOTE, body))
-    assert only(bench.hear(vote("b", R(1, 0), PRECOMMIT, body)), Commit)
-
-
 @pytest.mark.parametrize("own", [None, "z"])
 def test_non_member_commits_the_block_without_voting(own: str | None) -> None:
     bench, body = Bench(own=own), proposal("b", R(1, 0))
@@ -402,6 +387,5 @@ def test_stored_votes_stay_bounded_when_one_validator_floods() -> None:
         bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, f"{attempt:064x}")))
         bench.give(VoteReceived(vote("d", R(1, attempt), PREVOTE, None, height=2)))
     voting = bench.engine._voting
-    assert voting is not None
     assert sum(len(list(tally.all_votes())) for tally in voting.book._tallies.values()) < 20
     assert sum(len(kept) for kept in bench.engine._next_height_buffer._votes.values()) < 20

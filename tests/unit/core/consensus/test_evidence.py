@@ -16,7 +16,6 @@ from agentworld_core.consensus.equivocation import (
     evidence_id,
 )
 from agentworld_core.consensus.height import draft_vote
-from agentworld_core.consensus.votes import VoteBook
 from agentworld_core.errors import (
     AgentWorldError,
     HashMismatch,
@@ -92,24 +91,6 @@ class TestEvidenceSet:
         assert one.get(evidence_id(proof())) == proof()
         assert one.get("0" * 64) is None
         assert decode(Evidence, encode(one.as_message("aurora"))).items == tuple(item for _, item in one.items())
-
-
-def test_double_votes_in_many_rounds_are_reported_once() -> None:
-    book = VoteBook(GENESIS.directory, own_id="v0")
-    found = 0
-    for attempt in range(500):
-        for value in ("a" * 64, "b" * 64):
-            draft = draft_vote(
-                GENESIS.directory,
-                validator_id="v3",
-                height=1,
-                round_=Round(1, attempt + 1),
-                phase=PRECOMMIT,
-                block_hash=value,
-            )
-            found += book.add(draft, current=Round(1, 0)) is not None
-    assert found == 1
-    assert book._reported == {"v3"}
 
 
 class TestEvidenceFile:

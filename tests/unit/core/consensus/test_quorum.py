@@ -52,27 +52,14 @@ def is_committed(directory: Directory, refusing: int) -> bool:
     return bool(commits)
 
 
+@pytest.mark.parametrize("fault_model", [BYZANTINE, CRASH])
 @pytest.mark.parametrize(
-    ("count", "fault_model", "needed"),
-    [
-        pytest.param(1, BYZANTINE, 1),
-        pytest.param(1, CRASH, 1),
-        pytest.param(2, BYZANTINE, 2),
-        pytest.param(2, CRASH, 2),
-        pytest.param(3, BYZANTINE, 3),
-        pytest.param(3, CRASH, 2),
-        pytest.param(4, BYZANTINE, 3),
-        pytest.param(4, CRASH, 3),
-        pytest.param(5, BYZANTINE, 4),
-        pytest.param(5, CRASH, 3),
-        pytest.param(7, BYZANTINE, 5),
-        pytest.param(7, CRASH, 4),
-    ],
+    ("count", "byzantine", "crash"), [(1, 1, 1), (2, 2, 2), (3, 3, 2), (4, 3, 3), (5, 4, 3), (7, 5, 4)]
 )
 def test_quorum_size_and_tolerated_nil_votes_for_one_to_seven_validators(
-    count: int, fault_model: str, needed: int
+    count: int, byzantine: int, crash: int, fault_model: str
 ) -> None:
-    directory = directory_of(count, fault_model)
+    directory, needed = directory_of(count, fault_model), byzantine if fault_model == BYZANTINE else crash
     assert quorum_weight(directory) == needed
     borne = count - needed
     # A single validator is the engine itself, so no other validator can vote nil.
@@ -124,12 +111,6 @@ def test_quorum_follows_members_joining_and_leaving(fault_model: str, thresholds
         check_next_directory(before, after)
     assert [quorum_weight(item) for item in chain] == thresholds
     assert [len(item.members) for item in chain] == [3, 4, 3, 3, 2, 1]
-
-
-def test_last_member_cannot_be_removed_even_by_force() -> None:
-    step = plan_members([], directory_of(1, CRASH), None, force=True)
-    assert isinstance(step, RefusedChange)
-    assert step.reason == "LastMember"
 
 
 def test_replacing_all_validators_in_one_change_requires_force() -> None:

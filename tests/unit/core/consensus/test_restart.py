@@ -39,9 +39,8 @@ def test_vote_that_was_stored_but_not_sent_is_binding() -> None:
 
 
 def test_restarted_validator_keeps_its_lock_and_reproposes_the_locked_block() -> None:
-    bench, body = Bench(), proposal("b", R(1, 0))
-    bench.propose(body)
-    bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
+    bench = Bench()
+    body = bench.lock()
     again = bench.restarted()
     again.give(LeaseObserved(2, "c"))
     assert sent_votes(again.propose(proposal("c", R(2, 0), mark="other"))) == [(PREVOTE, None)]
@@ -73,9 +72,8 @@ def test_restarted_validator_resumes_in_the_last_round_it_voted_in() -> None:
 
 
 def test_engine_does_not_start_if_a_stored_precommit_has_no_lock() -> None:
-    bench, body = Bench(), proposal("b", R(1, 0))
-    bench.propose(body)
-    bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
+    bench = Bench()
+    bench.lock()
     votes = tuple(item for item, _ in bench.disk_votes)
     assert votes[-1].phase == PRECOMMIT
     with pytest.raises(StateMismatch):

@@ -51,7 +51,10 @@ def bench_after_failures(attempts: int, **given: object) -> Bench:
 
 
 def test_validators_propose_in_turn_when_the_leader_proposes_nothing() -> None:
-    bench = bench_after_failures(LEADER_ATTEMPTS, holder="b")
+    bench = bench_after_failures(LEADER_ATTEMPTS - 1, holder="b")
+    assert only(bench.effects, BuildBlock) == []
+    fail_attempt(bench)
+    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, LEADER_ATTEMPTS)]
     sent = only(bench.effects, BroadcastProposal)
     assert [(item.body.proposal.proposer_id, item.body.proposal.attempt) for item in sent] == [("a", 3)]
     fail_attempt(bench)
@@ -68,13 +71,6 @@ def test_leader_cannot_propose_out_of_turn_after_its_attempts() -> None:
 def test_round_robin_proposer_is_known_without_observing_the_lease() -> None:
     bench = bench_after_failures(LEADER_ATTEMPTS + 1, holder=None)
     assert sent_votes(bench.propose(proposal("b", Round(0, 4))))
-
-
-def test_validator_without_the_lease_builds_only_in_its_turn() -> None:
-    bench = bench_after_failures(LEADER_ATTEMPTS - 1, holder="b")
-    assert only(bench.effects, BuildBlock) == []
-    fail_attempt(bench)
-    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, LEADER_ATTEMPTS)]
 
 
 @pytest.mark.parametrize(

@@ -79,9 +79,7 @@ def test_missing_quorum_is_reported_by_weight_if_weights_differ(text_snapshot: S
 
 def test_validator_that_has_voted_is_considered_reachable() -> None:
     bench = Bench()
-    body = proposal("b", FIRST)
-    bench.propose(body)
-    bench.hear(vote("b", FIRST, PREVOTE, body), vote("c", FIRST, PREVOTE, body))
+    bench.lock()
     assert verdict_of(bench, connected=("a",)).state != words.NO_QUORUM
 
 
@@ -191,8 +189,7 @@ def test_split_votes_are_reported(text_snapshot: SnapshotAssertion) -> None:
     bench.hear(vote("b", FIRST, PREVOTE, rival), vote("c", FIRST, PREVOTE, None))
     assert state_and_message(bench) == (words.SPLIT_VOTES, text_snapshot)
     other = Bench()
-    other.propose(body)
-    other.hear(*(vote(name, FIRST, PREVOTE, body) for name in "bc"))
+    other.lock()
     other.hear(vote("b", FIRST, PRECOMMIT, rival), vote("c", FIRST, PRECOMMIT, None))
     assert state_and_message(other) == (words.SPLIT_VOTES, text_snapshot)
 
@@ -204,8 +201,7 @@ def test_votes_for_no_block_are_not_reported_as_split_votes(text_snapshot: Snaps
     bench.hear(vote("c", FIRST, PREVOTE, None), vote("d", FIRST, PREVOTE, None))
     assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
     other = Bench()
-    other.propose(body)
-    other.hear(*(vote(name, FIRST, PREVOTE, body) for name in "bc"))
+    other.lock()
     other.hear(*(vote(name, FIRST, PRECOMMIT, None) for name in "bc"))
     assert state_and_message(other) == (words.PRECOMMITS, text_snapshot)
 
@@ -219,23 +215,17 @@ def test_fetching_a_decided_block_is_reported(text_snapshot: SnapshotAssertion) 
 
 def test_observer_reports_the_votes_of_the_validators(text_snapshot: SnapshotAssertion) -> None:
     bench = Bench(own=None)
-    body = proposal("b", FIRST)
-    bench.propose(body)
-    bench.hear(vote("b", FIRST, PREVOTE, body), vote("c", FIRST, PREVOTE, body))
+    bench.lock()
     view = bench.engine.view()
-    assert view is not None
     assert (view.own_id, view.step, view.active) == (None, "", True)
     assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
 
 
 def test_view_shows_the_round_lock_proposer_and_ballots() -> None:
     bench = Bench()
-    body = proposal("b", FIRST)
-    bench.propose(body)
-    bench.hear(vote("b", FIRST, PREVOTE, body), vote("c", FIRST, PREVOTE, body))
+    body = bench.lock()
     bench.give(LeaseObserved(4, "c"))
     view = bench.engine.view()
-    assert view is not None
     assert view.round == R(4, 0)
     assert view.locked is not None
     assert view.locked == view.valid
@@ -250,7 +240,6 @@ def test_view_allows_no_proposer_after_the_lease_is_released() -> None:
     bench = Bench()
     bench.give(LeaseObserved(1, None))
     view = bench.engine.view()
-    assert view is not None
     assert (view.proposer, view.may_propose) == ("b", None)
 
 
@@ -264,7 +253,6 @@ def test_view_does_not_change_when_the_engine_advances() -> None:
     before = bench.engine.view()
     bench.give(BlockBuilt(1, FIRST, make_block("a", FIRST)))
     bench.give(HeightStarted(2, bench.directory, R(1, 0)))
-    assert before is not None
     assert before.height == 1
 
 
@@ -329,7 +317,6 @@ class TestWorldVerdict:
     def test_only_nodes_at_the_greatest_height_are_considered(self, text_snapshot: SnapshotAssertion) -> None:
         reports = [(6, "a", self.BUSY), (5, "b", self.STUCK), (5, "c", self.STUCK)]
         found = world_verdict(reports)
-        assert found is not None
         assert found == ProgressVerdict(state=words.MOVING, message=found.message)
         assert found.message == text_snapshot
 

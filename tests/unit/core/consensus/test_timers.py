@@ -54,9 +54,8 @@ def test_rebroadcast_sends_own_votes_first_then_the_proposal_with_backoff() -> N
 
 
 def test_rebroadcast_includes_the_locked_block_and_the_votes_of_the_last_round() -> None:
-    bench, body = Bench(), proposal("b", R(1, 0))
-    bench.propose(body)
-    bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body))
+    bench = Bench()
+    body = bench.lock()
     bench.hear(vote("b", R(1, 0), PRECOMMIT, None), vote("c", R(1, 0), PRECOMMIT, None))
     bench.fire("precommit")
     bench.fire("rebroadcast")

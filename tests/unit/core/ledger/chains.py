@@ -213,6 +213,13 @@ def with_fields(bundle: BlockBundle, part: str, **fields: object) -> BlockBundle
     return dataclasses.replace(bundle, **{part: changed})
 
 
+def recertified(bundle: BlockBundle, **fields: object) -> BlockBundle:
+    """Return the bundle with block fields replaced, signed again by its proposer and certified by all validators."""
+    block = with_fields(bundle, "block", **fields).block
+    block = resign(block, block.proposer_id)
+    return dataclasses.replace(bundle, block=block, certificate=make_certificate(block))
+
+
 def check_bundle(chain: ChainState, bundle: BlockBundle) -> ChainState:
     """Validate and execute the bundle, and return the new chain state. Raises AgentWorldError if it is invalid."""
     return replay_bundle(chain, bundle).chain_after(bundle.block)

@@ -97,11 +97,11 @@ def _is_optional(hint: Any) -> bool:
 def _different_value(value: Any, hint: Any) -> Any:
     """Return a different value that is valid for the annotation, preferably one that is close to ``value``."""
     rules = [item for item in get_args(hint) if isinstance(item, Rule)] if get_origin(hint) is Annotated else []
-    candidates = (_nearby_value(value), *(item for item in _SAMPLES if type(item) is type(value)))
+    candidates = (nearby_value(value), *(item for item in _SAMPLES if type(item) is type(value)))
     return next(item for item in candidates if item != value and all(rule.check(item) for rule in rules))
 
 
-def _nearby_value(value: Any) -> Any:
+def nearby_value(value: Any) -> Any:
     match value:
         case bool():
             return not value

@@ -135,19 +135,14 @@ def test_chain_does_not_advance_to_a_block_other_than_the_executed_one():
 )
 def test_header_with_a_wrong_height_term_or_time_is_rejected(fields, field):
     chain = Chain()
-    chain.commit(term=3)
+    chain.commit(term=3, proposer="b")
+    assert HeaderInput.of(chain.bundles[0].block) == header(chain_from_genesis(chain.genesis), proposer="b", term=3)
     batch = make_batch(chain.state, term=3)
     right = header(chain.state, term=3)
     execute(chain.state, batch, dataclasses.replace(right, timestamp_ms=chain.state.time_ms))
     with pytest.raises(StateMismatch) as caught:
         execute(chain.state, batch, dataclasses.replace(right, **fields))
     assert caught.value.field == field
-
-
-def test_header_input_can_be_recovered_from_a_block():
-    chain = Chain()
-    chain.commit(term=2, proposer="b")
-    assert HeaderInput.of(chain.bundles[0].block) == header(chain_from_genesis(chain.genesis), proposer="b", term=2)
 
 
 class TestDirectoryChanges:
@@ -158,7 +153,6 @@ class TestDirectoryChanges:
         chain.commit(directory=second)
         block = chain.bundles[0].block
         assert block.directory_change == DirectoryChange(2, directory_hash(second), 3)
-        assert chain.state.pending is not None
         assert chain.state.pending.effective_height == chain.state.horizon == 3
         assert [chain.state.directory_at(height).epoch for height in (1, 2, 3)] == [1, 1, 2]
         assert DirectoryRecord.read(chain.state.tree, 2) == DirectoryRecord(directory_hash(second), 3)

@@ -35,7 +35,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.ordering.mempool import batch_id_of
 from tests.effort import few_of
-from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, resign
+from tests.unit.core.ledger.chains import PARAMETERS, Chain, recertified, resign
 from tests.unit.core.ledger.every_field import changes, hints, kinds_within
 from tests.unit.core.membership.worlds import signer, statement, successor
 from tests.unit.core.world.agents import action, register
@@ -61,12 +61,6 @@ VALID = CHAIN.propose(*ACTIONS, directory=SECOND, term=3, proposer="b", voters="
 EXECUTION = replay_bundle(STATE, VALID)
 Level = Callable[[ChainState, BlockBundle], object]
 LEVELS: list[Level] = [check_links, replay_bundle]
-
-
-def recertified(bundle: BlockBundle, **fields: Any) -> BlockBundle:
-    """Return the bundle with block fields replaced, signed again by its proposer and certified by all validators."""
-    block = resign(dataclasses.replace(bundle.block, **fields), bundle.block.proposer_id)
-    return dataclasses.replace(bundle, block=block, certificate=make_certificate(block))
 
 
 def error_of(level: Level, bundle: BlockBundle) -> AgentWorldError | None:
@@ -116,7 +110,6 @@ def test_changed_action_is_rejected_even_if_a_quorum_certifies_it(level: Level, 
             batch = resign(dataclasses.replace(VALID.batch, actions=actions, batch_id=batch_id_of(actions)), "b")
             bundle = dataclasses.replace(recertified(VALID, action_root=action_root_of(batch)), batch=batch)
             error = error_of(level, bundle)
-            assert error is not None
             assert (error.field or "").startswith(f"batch.actions[{index}]"), error.field
 
 
@@ -163,7 +156,6 @@ class TestCertifiedWrongResults:
             assert isinstance(error, ExecutionMismatch)
             assert error.field == "block.receipts_root"
             found = first_difference(EXECUTION.events, receipts)
-            assert found is not None
             assert (found.what, found.number, found.field) == ("receipt", index, field)
             assert found.action_id == ACTIONS[index].action_id
 
@@ -176,17 +168,14 @@ class TestCertifiedWrongResults:
             assert isinstance(error, ExecutionMismatch)
             assert error.field in ("block.event_root", "block.journal_ref", "block.segments")
             found = first_difference(events, EXECUTION.receipts)
-            assert found is not None
             assert (found.what, found.field) == ("event", field)
             assert found.action_id == EXECUTION.events[index].caused_by
 
     def test_missing_or_extra_events_and_receipts_are_detected(self) -> None:
         for events in (EXECUTION.events[:-1], (*EXECUTION.events, EXECUTION.events[-1])):
             found = first_difference(events, EXECUTION.receipts)
-            assert found is not None
             assert "nothing" in (found.stated, found.executed)
         found = first_difference(EXECUTION.events, EXECUTION.receipts[:1])
-        assert found is not None
         assert (found.what, found.number, found.stated) == ("receipt", 1, "nothing")
         assert first_difference(EXECUTION.events, EXECUTION.receipts) is None
 
@@ -194,12 +183,10 @@ class TestCertifiedWrongResults:
         place = next(index for index, event in enumerate(EXECUTION.events) if event.caused_by == ACTIONS[0].action_id)
         events = (*EXECUTION.events[:place], *EXECUTION.events[place + 1 :])
         found = first_difference(events, EXECUTION.receipts)
-        assert found is not None
         assert (found.action_id, found.position) == (ACTIONS[0].action_id, 0)
         # An extra event is attributed to its own action, not to the next action, whose event it displaces.
         events = (*EXECUTION.events[: place + 1], EXECUTION.events[place], *EXECUTION.events[place + 1 :])
         found = first_difference(events, EXECUTION.receipts)
-        assert found is not None
         assert (found.action_id, found.position) == (ACTIONS[0].action_id, 0)
 
 

@@ -111,12 +111,8 @@ def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agent
     assert (state.get(b"agent/boss"), state.get(mail)) == (None, None)
     assert (read_meta(state).tick, read_meta(state).next_event, read_meta(state).time_ms) == (0, 1, 9_000)
     assert genesis_hash(decode(Genesis, encode(genesis))) == genesis_hash(genesis)
-
-
-def test_fork_knows_only_its_own_first_directory(chain: Chain) -> None:
-    state = genesis_state(fork_genesis(export_fork_state(chain.state)))
     assert [key for key, _ in state.items(b"directory/")] == [DirectoryRecord.key(1)]
-    assert DirectoryRecord.read(state, 1) != DirectoryRecord.read(chain.state.tree, 1)
+    assert DirectoryRecord.read(state, 1) != DirectoryRecord.read(before, 1)
 
 
 def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_ids(chain: Chain) -> None:
@@ -128,9 +124,7 @@ def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_id
     ]
     after, (execution,) = run_blocks(fork_genesis(export_fork_state(chain.state)), actions)
     assert [receipt.code for receipt in execution.receipts] == ["", "unauthorized", ""]
-    ada = AgentRecord.read(after.tree, "ada")
-    assert ada is not None
-    assert ada.position == [5, 5]
+    assert AgentRecord.read(after.tree, "ada").position == [5, 5]
 
 
 def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
@@ -145,7 +139,6 @@ def test_fork_can_be_forked_again(chain: Chain) -> None:
     after, _ = run_blocks(fork_genesis(export_fork_state(chain.state)), [], [])
     third = fork_genesis(export_fork_state(after), name="third")
     earlier = embedded_state(third)
-    assert earlier is not None
     assert (earlier.world_id, earlier.height, earlier.state_root) == ("other", 2, after.state_root)
     assert genesis_state(third).get(b"object/lamp") == chain.state.tree.get(b"object/lamp")
 
@@ -189,15 +182,6 @@ def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.M
     assert state_limit(tree) > capacity.state_size(tree) > 100
 
 
-@pytest.mark.parametrize(
-    ("rules", "limit"),
-    [(3, MIN_STATE_LIMIT), (MAX_PROTOCOL_VERSION, MIN_STATE_LIMIT - 1), (MAX_PROTOCOL_VERSION, 2**41)],
-)
-def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
-    with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
-        check_genesis(fork_genesis(export_fork_state(chain.state), rules=rules, max_state_bytes=limit))
-
-
 def test_a_fork_inherits_the_seed_and_the_fuel_limit_unless_its_genesis_sets_them(chain: Chain) -> None:
     parent = chain_from_genesis(fork_genesis(export_fork_state(chain.state), random_seed="7", fuel_limit=10**8))
     for fields, seed, limit in (({}, "7", 10**8), ({"random_seed": "8", "fuel_limit": 10**7}, "8", 10**7)):
@@ -221,6 +205,9 @@ def test_only_a_world_like_an_in_process_one_can_set_or_inherit_a_large_fuel_lim
 @pytest.mark.parametrize(
     ("rules", "name", "value"),
     [
+        (3, "max_state_bytes", MIN_STATE_LIMIT),
+        (MAX_PROTOCOL_VERSION, "max_state_bytes", MIN_STATE_LIMIT - 1),
+        (MAX_PROTOCOL_VERSION, "max_state_bytes", 2**41),
         (3, "random_seed", "7"),
         (3, "fuel_limit", 10**8),
         (4, "fuel_limit", 10**6 - 1),

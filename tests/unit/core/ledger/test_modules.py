@@ -23,10 +23,6 @@ from tests.unit.core.membership.worlds import signer
 CHAIN = module_chain()
 
 
-def test_counter_module_counts_the_moves():
-    assert ModuleStateRecord.read(CHAIN.state.tree, "counter") == ModuleStateRecord(b"2")
-
-
 def test_module_randomness_is_derived_from_the_previous_block_hash():
     given = decode_value(CHAIN.state.sandbox.calls[-1].input)
     before = block_hash_of(CHAIN.bundles[-2].block)
@@ -38,6 +34,7 @@ def test_replay_from_genesis_needs_only_a_sandbox():
     for bundle in CHAIN.bundles:
         state = check_bundle(state, bundle)
     assert state == CHAIN.state
+    assert ModuleStateRecord.read(state.tree, "counter") == ModuleStateRecord(b"2")
 
 
 def test_replaying_only_the_events_gives_the_same_state():

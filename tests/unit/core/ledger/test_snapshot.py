@@ -20,37 +20,28 @@ def a_state(count: int = 6_000, size: int = 200) -> Tree:
     return Tree.of({b"object/%05d" % number: b"%05d" % number * (size // 5) for number in range(count)})
 
 
+def with_refs(manifest, **fields):
+    return dataclasses.replace(manifest, chunks=tuple(dataclasses.replace(ref, **fields) for ref in manifest.chunks))
+
+
 def snapshot_of(tree: Tree, since: Tree | None = None, height: int = 1):
     return build_snapshot(tree, world_id="aurora", height=height, since=since or Tree.empty())
 
 
-def test_a_snapshot_restores_the_state():
-    tree = a_state()
-    snapshot = snapshot_of(tree)
-    assert len(snapshot.manifest.chunks) > 4
-    assert all(ref.size_bytes < CHUNK_BYTES * 1.1 for ref in snapshot.manifest.chunks)
-    manifest = load_manifest(snapshot.snapshot_ref, snapshot.blobs.__getitem__)
-    assert manifest == snapshot.manifest
-    assert restore_snapshot(manifest, snapshot.blobs.__getitem__) == tree
-
-
-def test_the_next_snapshot_writes_only_chunks_that_changed():
+def test_a_snapshot_restores_the_state_and_the_next_one_writes_only_chunks_that_changed():
     tree = a_state()
     first = snapshot_of(tree)
-    changed = tree.update({b"object/00000": b"changed"})
-    second = snapshot_of(changed, since=tree, height=2)
-    assert len(second.blobs) == 2, "one chunk and the manifest"
-    stored = {**first.blobs, **second.blobs}
-    assert restore_snapshot(second.manifest, stored.__getitem__) == changed
-
-
-def test_restored_state_produces_the_same_snapshots():
-    tree = a_state()
-    first = snapshot_of(tree)
+    assert len(first.manifest.chunks) > 4
+    assert all(ref.size_bytes < CHUNK_BYTES * 1.1 for ref in first.manifest.chunks)
+    assert load_manifest(first.snapshot_ref, first.blobs.__getitem__) == first.manifest
     restored = restore_snapshot(first.manifest, first.blobs.__getitem__)
+    assert restored == tree
+
     change = {b"object/00000": b"changed"}
-    one, other = snapshot_of(tree.update(change), since=tree), snapshot_of(restored.update(change), since=restored)
-    assert (one.snapshot_ref, sorted(one.blobs)) == (other.snapshot_ref, sorted(other.blobs))
+    second, of_restored = (snapshot_of(state.update(change), since=state, height=2) for state in (tree, restored))
+    assert len(second.blobs) == 2, "one chunk and the manifest"
+    assert restore_snapshot(second.manifest, {**first.blobs, **second.blobs}.__getitem__) == tree.update(change)
+    assert (second.snapshot_ref, sorted(second.blobs)) == (of_restored.snapshot_ref, sorted(of_restored.blobs))
 
 
 def test_manifest_depends_only_on_the_state_content():
@@ -125,18 +116,8 @@ def whole():
         (lambda manifest: dataclasses.replace(manifest, chunks=manifest.chunks[:-1]), StateMismatch),
         (lambda manifest: dataclasses.replace(manifest, chunks=manifest.chunks[::-1]), MalformedEncoding),
         (lambda manifest: dataclasses.replace(manifest, chunks=manifest.chunks * 2), MalformedEncoding),
-        (
-            lambda manifest: dataclasses.replace(
-                manifest, chunks=tuple(dataclasses.replace(ref, first_key=b"a") for ref in manifest.chunks)
-            ),
-            MalformedEncoding,
-        ),
-        (
-            lambda manifest: dataclasses.replace(
-                manifest, chunks=tuple(dataclasses.replace(ref, size_bytes=1) for ref in manifest.chunks)
-            ),
-            HashMismatch,
-        ),
+        (lambda manifest: with_refs(manifest, first_key=b"a"), MalformedEncoding),
+        (lambda manifest: with_refs(manifest, size_bytes=1), HashMismatch),
     ],
 )
 def test_manifest_that_does_not_match_its_chunks_is_rejected(whole, change, error):

@@ -21,7 +21,7 @@ from agentworld_core.errors import (
     Unauthorized,
     WrongWorld,
 )
-from agentworld_core.ledger.block import HeaderInput, action_root_of, execute
+from agentworld_core.ledger.block import action_root_of, execute
 from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis
@@ -29,9 +29,7 @@ from agentworld_core.ledger.validate import check_block, check_committed, check_
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, revoked_key, with_keys
 from agentworld_core.messages import (
     ActionBatch,
-    ActionEnvelope,
     BlockBundle,
-    CommitCertificate,
     DirectoryChange,
     JournalSegmentRef,
     WorldBlock,
@@ -45,9 +43,11 @@ from tests.unit.core.ledger.chains import (
     make_batch,
     make_certificate,
     make_genesis,
+    recertified,
     resign,
     with_fields,
 )
+from tests.unit.core.ledger.every_field import hints, nearby_value
 from tests.unit.core.membership.worlds import member, signed, signer, statement, successor, with_member
 from tests.unit.core.world.agents import action, register
 
@@ -91,40 +91,34 @@ def test_valid_bundle_is_accepted_and_advances_the_chain():
 
 def _different_value(value: Any) -> Any:
     """Return a different value of the same type."""
-    match value:
-        case bool():
-            return not value
-        case int():
-            return value + 1
-        case bytes():
-            return bytes([value[0] ^ 1]) + value[1:] if value else b"x"
-        case str():
-            return ("1" if value[:1] != "1" else "2") + value[1:]
-        case tuple():
-            return (*value[:-1], _different_value(value[-1]) if value else JournalSegmentRef(1, 1, "0" * 64, 1))
-        case _ if dataclasses.is_dataclass(value):
-            name = dataclasses.fields(value)[0].name
-            return dataclasses.replace(value, **{name: _different_value(getattr(value, name))})  # type: ignore[type-var]
-    raise TypeError(type(value))
-
-
-def _names(kind: type) -> list[str]:
-    return [field.name for field in dataclasses.fields(kind)]
+    if isinstance(value, tuple):
+        return (*value[:-1], _different_value(value[-1]) if value else JournalSegmentRef(1, 1, "0" * 64, 1))
+    if dataclasses.is_dataclass(value):
+        name = dataclasses.fields(value)[0].name
+        return dataclasses.replace(value, **{name: _different_value(getattr(value, name))})  # type: ignore[type-var]
+    return nearby_value(value)
 
 
 class TestChangedFields:
     """Changes are rejected even if they are signed again. ``test_every_field`` also covers all nested fields."""
 
+    OUTCOMES = ("event_root", "state_root", "receipts_root", "tick", "attempt", "timestamp_ms")
+    """The fields that only execution can verify, and those that the proposer chooses."""
+
     @pytest.mark.parametrize(
-        "name", [name for name in _names(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
+        "name", [name for name in hints(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
     )
     def test_changed_block_is_rejected_even_if_all_validators_certify_it(self, name):
         for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
             value = getattr(right.block, name)
             if value is None:
                 value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
-            block = resign(dataclasses.replace(right.block, **{name: _different_value(value)}), right.block.proposer_id)
-            bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
+            bundle = recertified(right, **{name: _different_value(value)})
+            if name in self.OUTCOMES:
+                check_links(chain, bundle)
+            elif name != "snapshot_ref" or right is VALID:  # without execution, only its presence can be checked
+                with pytest.raises(AgentWorldError):
+                    check_links(chain, bundle)
             if name == "attempt":  # the proposer chooses it freely, and nothing depends on it
                 check_bundle(chain, bundle)
                 continue
@@ -147,50 +141,18 @@ class TestChangedFields:
             check_bundle(STATE, dataclasses.replace(VALID, **{part: decode(type(message), changed)}))
 
 
-class TestWithoutExecution:
-    """Validation without execution checks links and signatures, and trusts the quorum for the results."""
-
-    OUTCOMES = ("event_root", "state_root", "receipts_root", "tick", "attempt")
-    """The fields that only execution can verify, and the attempt, which the proposer chooses freely."""
-
-    def test_valid_bundle_advances_the_chain_as_execution_does(self):
-        for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
-            after, executed_ = check_links(chain, right), check_bundle(chain, right)
-            assert type(after) is ChainLinks
-            for field in dataclasses.fields(ChainLinks):
-                assert getattr(after, field.name) == getattr(executed_, field.name)
-            again = check_links(chain, right)
-            assert again.next_height == right.block.height + 1
-
-    @pytest.mark.parametrize(
-        "name", [name for name in _names(WorldBlock) if name not in ("signature", "key_id", "proposer_id")]
-    )
-    def test_all_fields_except_execution_results_are_checked(self, name):
-        for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
-            value = getattr(right.block, name)
-            if value is None:
-                value = "1" * 64 if name == "snapshot_ref" else DirectoryChange(2, "1" * 64, 9)
-            elif name == "snapshot_ref":
-                continue  # without execution, only the presence of a snapshot can be checked
-            later = name == "timestamp_ms"
-            block = resign(dataclasses.replace(right.block, **{name: _different_value(value)}), right.block.proposer_id)
-            bundle = dataclasses.replace(right, block=block, certificate=make_certificate(block))
-            if later or name in self.OUTCOMES:
-                check_links(chain, bundle)
-                continue
-            with pytest.raises(AgentWorldError):
-                check_links(chain, bundle)
+def test_validation_without_execution_advances_the_chain_as_execution_does():
+    for chain, right in ((STATE, VALID), (SNAPSHOT_CHAIN.state, AT_SNAPSHOT)):
+        after, executed = check_links(chain, right), check_bundle(chain, right)
+        assert type(after) is ChainLinks
+        for field in dataclasses.fields(ChainLinks):
+            assert getattr(after, field.name) == getattr(executed, field.name)
+        assert check_links(chain, right).next_height == right.block.height + 1
 
 
-def unexecuted_bundle(batch: ActionBatch) -> BlockBundle:
-    """Return a certified bundle for any batch. Only the block's action root is updated; the batch is not executed."""
-    changed = dataclasses.replace(
-        VALID.block,
-        action_root=action_root_of(batch),
-        proposer_id=VALID.block.proposer_id,
-    )
-    block = resign(changed, "b")
-    return BlockBundle(block=block, batch=batch, certificate=make_certificate(block))
+def unexecuted_bundle(batch: ActionBatch, **fields: Any) -> BlockBundle:
+    """Return a certified bundle for any batch. The block gets its action root, but the batch is not executed."""
+    return dataclasses.replace(recertified(VALID, action_root=action_root_of(batch), **fields), batch=batch)
 
 
 def executed_bundle(batch: ActionBatch, **fields: Any) -> BlockBundle:
@@ -209,16 +171,10 @@ class TestChainPosition:
             assert error.field == "block.height"
 
     def test_block_with_a_lower_term_is_rejected(self):
-        batch = make_batch(STATE, term=1)
-        block = resign(
-            dataclasses.replace(VALID.block, term=1, proposer_id="a", action_root=action_root_of(batch)), "a"
-        )
-        error = error_of(BlockBundle(block=block, batch=batch, certificate=make_certificate(block)))
-        assert error.field == "block.term"
+        assert error_of(unexecuted_bundle(make_batch(STATE, term=1), term=1, proposer_id="a")).field == "block.term"
 
     def test_block_time_cannot_decrease(self):
-        block = resign(dataclasses.replace(VALID.block, timestamp_ms=STATE.time_ms - 1), "b")
-        error = error_of(dataclasses.replace(VALID, block=block, certificate=make_certificate(block)))
+        error = error_of(recertified(VALID, timestamp_ms=STATE.time_ms - 1))
         assert error.field == "block.timestamp_ms"
         same = executed_bundle(make_batch(STATE, term=2), timestamp_ms=STATE.time_ms)
         assert check_bundle(STATE, same).time_ms == STATE.time_ms
@@ -247,9 +203,8 @@ class TestChainPosition:
         early = chain_from_genesis(chain.genesis)
         for bundle in chain.bundles:
             early = check_bundle(early, bundle)
-        old = resign(dataclasses.replace(right.block, directory_epoch=1), "a")
         with pytest.raises(StateMismatch) as caught:
-            check_bundle(early, dataclasses.replace(right, block=old, certificate=make_certificate(old)))
+            check_bundle(early, recertified(right, directory_epoch=1))
         assert caught.value.field == "block.directory_epoch"
 
 
@@ -329,7 +284,6 @@ class TestBatch:
         bundle = executed_bundle(make_batch(STATE, [register("joe"), wrong], term=2))
         found = error_of(bundle)
         assert isinstance(found, error)
-        assert found.field is not None
         assert found.field.startswith("batch.actions[1].")
         assert "height 2" in str(found)
 
@@ -353,8 +307,7 @@ class TestBatch:
 class TestDirectoryChange:
     def test_directory_change_of_the_block_must_match_its_batch(self):
         for change in (None, DirectoryChange(2, VALID.block.directory_hash, 4)):
-            block = resign(dataclasses.replace(VALID.block, directory_change=change), "b")
-            error = error_of(dataclasses.replace(VALID, block=block, certificate=make_certificate(block)))
+            error = error_of(recertified(VALID, directory_change=change))
             assert isinstance(error, ExecutionMismatch)
             assert error.field == "block.directory_change"
 
@@ -379,8 +332,7 @@ class TestExecution:
     def test_execution_mismatch_names_the_height_and_field(self):
         for field in ("state_root", "event_root", "receipts_root", "journal_ref", "tick", "segments", "snapshot_ref"):
             value = getattr(AT_SNAPSHOT.block, field)
-            block = resign(dataclasses.replace(AT_SNAPSHOT.block, **{field: _different_value(value)}), "a")
-            bundle = dataclasses.replace(AT_SNAPSHOT, block=block, certificate=make_certificate(block))
+            bundle = recertified(AT_SNAPSHOT, **{field: _different_value(value)})
             with pytest.raises(ExecutionMismatch) as caught:
                 check_bundle(SNAPSHOT_CHAIN.state, bundle)
             assert (caught.value.height, caught.value.field) == (3, f"block.{field}")
@@ -394,9 +346,8 @@ class TestExecution:
             (AT_SNAPSHOT, SNAPSHOT_CHAIN.state, None),
             (VALID, STATE, AT_SNAPSHOT.block.snapshot_ref),
         ):
-            block = resign(dataclasses.replace(right.block, snapshot_ref=ref), right.block.proposer_id)
             with pytest.raises(ExecutionMismatch) as caught:
-                check_bundle(chain, dataclasses.replace(right, block=block, certificate=make_certificate(block)))
+                check_bundle(chain, recertified(right, snapshot_ref=ref))
             assert caught.value.field == "block.snapshot_ref"
 
 
@@ -427,14 +378,3 @@ class TestCertificate:
         few = make_certificate(resign(wrong, "b"), voters="ab")
         bundle = BlockBundle(block=resign(wrong, "b"), batch=VALID.batch, certificate=few)
         assert error_of(bundle).field == "certificate.votes"
-
-
-@pytest.mark.slow
-def test_sample_bundle_has_the_expected_message_types_and_header():
-    assert {type(VALID.block), type(VALID.batch), type(VALID.certificate)} == {
-        WorldBlock,
-        ActionBatch,
-        CommitCertificate,
-    }
-    assert HeaderInput.of(VALID.block) == header(STATE, proposer="b", term=3)
-    assert all(isinstance(item, ActionEnvelope) for item in VALID.batch.actions)

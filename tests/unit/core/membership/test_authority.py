@@ -28,7 +28,6 @@ from tests.unit.core.membership.worlds import (
     statement,
     successor,
     with_member,
-    without_member,
 )
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
@@ -101,12 +100,6 @@ def test_only_desired_members_are_added_and_only_once() -> None:
     five = next_directory(FOUR, step, now_ms=2000)
     assert plan_members(wanted, five, None) == Done()
     assert plan_members(wanted[:4], FOUR, None) == Done()
-
-
-def test_removing_an_absent_member_changes_nothing() -> None:
-    three = next_directory(FOUR, DirectoryChanges(members=without_member(FOUR, "d")), now_ms=2000)
-    wanted = [WantedMember(item, synced=True) for item in three.members]
-    assert plan_members(wanted, three, None) == Done()
 
 
 def test_pending_change_delays_the_next_one_until_it_is_active() -> None:

@@ -39,7 +39,6 @@ from tests.unit.core.membership.worlds import (
     signer,
     statement,
     successor,
-    with_member,
     without_member,
 )
 
@@ -64,21 +63,10 @@ def test_two_quorums_overlap_in_more_than_the_faulty_weight() -> None:
         assert f_plus_1_weight(directory) == may_lie + 1
 
 
-def test_quorum_shrinks_again_when_a_member_leaves() -> None:
-    one = first_directory(FOUR)
-    two = successor(one, DirectoryChanges(members=with_member(one, member("e"))))
-    three = successor(two, DirectoryChanges(members=without_member(two, "e")))
-    assert [quorum_weight(item) for item in (one, two, three)] == [3, 4, 3]
-
-
 def test_unknown_fault_model_is_rejected() -> None:
     with pytest.raises(InvalidField) as caught:
         quorum_weight(dataclasses.replace(first_directory(FOUR), fault_model="Optimistic"))
     assert caught.value.field == "fault_model"
-
-
-def test_a_signed_first_epoch_is_accepted() -> None:
-    check_first_directory(first_directory(FOUR))
 
 
 @pytest.mark.parametrize(
@@ -129,11 +117,6 @@ def test_directory_with_too_few_invalid_duplicate_or_unknown_signatures_is_rejec
         check_first_directory(dataclasses.replace(directory, signatures=twice))
     with pytest.raises(Unauthorized):
         check_first_directory(signed(directory, "stranger"))
-
-
-def test_a_successor_signed_by_governance_is_accepted() -> None:
-    one = first_directory(FOUR)
-    check_next_directory(one, successor(one, DirectoryChanges(members=with_member(one, member("e")))))
 
 
 def _next(one: Directory, **change: object) -> Directory:

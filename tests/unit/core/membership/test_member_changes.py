@@ -10,7 +10,7 @@ from agentworld_core.membership.directory import DirectoryChanges, check_next_di
 from agentworld_core.membership.rotation import Done, RefusedChange, Step, Wait
 from agentworld_core.messages import Directory, Member
 from agentworld_core.planning.member_changes import WantedMember, plan_members
-from tests.unit.core.membership.worlds import first_directory, member, signed, with_member
+from tests.unit.core.membership.worlds import first_directory, member, signed
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 
@@ -24,10 +24,6 @@ def apply(current: Directory, step: Step) -> list[str]:
     proposed = signed(next_directory(current, step, now_ms=2000), "gov")
     check_next_directory(current, proposed)
     return [item.member_id for item in proposed.members]
-
-
-def test_no_change_is_planned_if_the_members_are_as_desired() -> None:
-    assert plan_members(wanted(*FOUR.members), FOUR, None) == Done()
 
 
 def test_a_validator_joins_when_it_has_caught_up() -> None:
@@ -45,13 +41,10 @@ def test_synced_validator_joins_without_waiting_for_one_that_is_syncing() -> Non
     assert apply(FOUR, plan_members(new, FOUR, None)) == ["a", "b", "c", "d", "e"]
 
 
-def test_no_change_is_planned_while_another_is_pending() -> None:
-    pending = dataclasses.replace(FOUR, epoch=2, members=with_member(FOUR, member("e")))
-    assert plan_members(wanted(*FOUR.members, member("e")), FOUR, pending) == Wait("DirectoryPending")
-
-
 def test_member_that_is_no_longer_desired_is_removed() -> None:
     assert apply(FOUR, plan_members(wanted(*FOUR.members[:3]), FOUR, None)) == ["a", "b", "c"]
+    three = dataclasses.replace(FOUR, members=FOUR.members[:3])
+    assert plan_members(wanted(*three.members), three, None) == Done()
 
 
 def test_large_removal_proceeds_in_steps_until_it_needs_force(text_snapshot: SnapshotAssertion) -> None:

@@ -126,6 +126,17 @@ def key(name: str) -> str:
     return signer(name).key_id
 
 
+def in_overlap(*, now_ms: int = 0) -> FakeControlPlane:
+    """Return a control plane whose validator has just begun to sign with its second key."""
+    home = FakeControlPlane(generation=2, now_ms=now_ms)
+    home.run()
+    home.activate_pending()
+    home.run()
+    home.signs_with = key("a2")
+    assert isinstance(home.run(), Wait)
+    return home
+
+
 @pytest.mark.parametrize("governs", [False, True])
 def test_first_generation_needs_no_rotation(governs: bool) -> None:
     home = FakeControlPlane(governs)
@@ -209,12 +220,7 @@ def test_old_key_is_kept_until_its_node_signs_with_the_new_one() -> None:
 
 
 def test_lost_progress_only_restarts_the_overlap() -> None:
-    home = FakeControlPlane(generation=2)
-    home.run()
-    home.activate_pending()
-    home.run()
-    home.signs_with = key("a2")
-    home.run()
+    home = in_overlap()
     home.now_ms, home.progress = OVERLAP - 1, RotationProgress()
     assert home.run() == Wait("Overlap", until_ms=2 * OVERLAP - 1)
     home.now_ms = 2 * OVERLAP
@@ -222,12 +228,7 @@ def test_lost_progress_only_restarts_the_overlap() -> None:
 
 
 def test_clock_moving_backward_does_not_keep_the_old_key_beyond_one_overlap() -> None:
-    home = FakeControlPlane(generation=2, now_ms=10**9)
-    home.run()
-    home.activate_pending()
-    home.run()
-    home.signs_with = key("a2")
-    home.run()
+    home = in_overlap(now_ms=10**9)
     home.now_ms = 0
     assert home.run() == Wait("Overlap", until_ms=OVERLAP)
     home.now_ms = OVERLAP
@@ -269,12 +270,7 @@ def test_revoked_new_key_is_replaced_by_the_next_generation() -> None:
 
 
 def test_revoked_retiring_key_is_removed_immediately() -> None:
-    home = FakeControlPlane(generation=2)
-    home.run()
-    home.activate_pending()
-    home.run()
-    home.signs_with = key("a2")
-    assert isinstance(home.run(), Wait)
+    home = in_overlap()
     home.revocations.append(statement(key("a"), "gov"))
     assert home.run() == Wait("DirectoryPending")
     home.activate_pending()

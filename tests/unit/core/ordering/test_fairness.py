@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import random
 from collections import Counter
 from collections.abc import Iterable
@@ -33,6 +34,7 @@ def key(name: str) -> bytes:
     return digest(name.encode())
 
 
+@functools.cache
 def act(actor: str, nonce: int = 1, *, by: str = "", size: int = 0, kind: str = "message.send") -> ActionEnvelope:
     """Return an action with the key of ``by``, or of the actor. It is not signed, since the mempool does not check."""
     return dataclasses.replace(

@@ -91,7 +91,6 @@ def test_holder_renews_at_most_once_per_retry_period() -> None:
     poll(a, store, 100)
     assert poll(a, store, 109) == 110
     assert poll(a, store, 110) == "renew"
-    assert store.record is not None
     assert store.record.term == 1
 
 

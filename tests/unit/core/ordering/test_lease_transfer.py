@@ -93,7 +93,6 @@ class TestHandover:
         assert b.view(106) == (2, None)
         assert poll(b, store, 106) == "renew"
         assert b.view(106) == (2, "b")
-        assert store.record is not None
         assert (store.record.holder, store.record.term) == ("b", 2)
 
     def test_unresponsive_successor_loses_the_lease_after_one_duration(self) -> None:
@@ -108,7 +107,6 @@ class TestHandover:
         assert isinstance(poll(c, store, 110), int)
         assert isinstance(poll(a, store, 154), int)
         assert poll(a, store, 155) == "acquire"
-        assert store.record is not None
         assert store.record.term == 3
 
     def test_successor_that_does_not_want_the_lease_releases_it(self) -> None:

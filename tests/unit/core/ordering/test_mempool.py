@@ -38,6 +38,7 @@ def next_batch(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int)
 
 def test_adding_the_same_action_twice_changes_nothing() -> None:
     mempool = pool()
+    assert next_batch(mempool) == []
     first = mempool.add(action("a", 1))
     assert mempool.add(action("a", 1)) is first
     assert len(mempool) == 1
@@ -46,13 +47,16 @@ def test_adding_the_same_action_twice_changes_nothing() -> None:
     assert mempool.get("0" * 64) is None
 
 
-def test_permanent_errors_have_no_retry_delay() -> None:
+def test_a_pending_nonce_or_an_action_larger_than_a_batch_is_rejected_without_a_retry_delay() -> None:
     mempool = pool(batch=512)
     mempool.add(action("a", 1))
     for refused, error in ((action("a", 1, padding=1), NonceUsed), (action("a", 2, padding=2048), TooLarge)):
         with pytest.raises(error) as caught:
             mempool.add(refused)
         assert caught.value.retry_after_ms == 0
+    mempool.remove([action("a", 1).action_id])
+    mempool.add(action("a", 2))
+    assert next_batch(mempool) == [("a", 2)]
 
 
 @pytest.mark.parametrize(("padding", "count"), [(0, 10), (5000, 2), (20_000, 1)])
@@ -64,13 +68,6 @@ def test_an_agent_with_a_player_token_has_a_share_of_the_count_and_the_bytes(pad
         mempool.add(action("eve", count, padding=padding + 500), source=agent_source("eve"))
     assert refused.value.retry_after_ms == RETRY_AFTER_MS
     mempool.add(action("ada", 0, padding=padding), source=agent_source("ada"))
-
-
-def test_different_action_with_a_pending_nonce_is_rejected() -> None:
-    mempool = pool()
-    mempool.add(action("a", 1))
-    with pytest.raises(NonceUsed):
-        mempool.add(action("a", 1, padding=1))
 
 
 def test_per_actor_limit_spares_other_actors_and_forwarded_actions() -> None:
@@ -87,9 +84,10 @@ def test_full_mempool_rejects_new_actions_and_keeps_old_ones() -> None:
     mempool = pool(max_actions=2)
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
-    with pytest.raises(Busy) as caught:
-        mempool.add(action("c", 1))
-    assert (caught.value.retryable, caught.value.retry_after_ms) == (True, RETRY_AFTER_MS)
+    for refused in (action("c", 1), action("b", 2)):
+        with pytest.raises(Busy) as caught:
+            mempool.add(refused)
+        assert (caught.value.retryable, caught.value.retry_after_ms) == (True, RETRY_AFTER_MS)
     assert next_batch(mempool) == [("a", 1), ("b", 1)]
 
 
@@ -103,14 +101,6 @@ def test_byte_limit_is_enforced_and_removal_frees_bytes() -> None:
     mempool.remove([action("a", 1).action_id])
     assert mempool.add(action("c", 1))
     assert mempool.bytes <= SIZE * 2
-
-
-def test_action_larger_than_a_batch_is_rejected_on_admission() -> None:
-    mempool = pool(batch=512)
-    with pytest.raises(TooLarge):
-        mempool.add(action("a", 1, padding=2048))
-    mempool.add(action("a", 2))
-    assert next_batch(mempool) == [("a", 2)]
 
 
 def test_batch_is_in_arrival_order_across_actors_and_nonce_order_per_actor() -> None:
@@ -148,20 +138,6 @@ def test_default_mempool_and_batch_limits() -> None:
     assert (node.mempool_max_actions, node.mempool_max_per_actor) == (10_000, 256)
     assert (node.mempool_max_per_source, node.mempool_expiry_ms, node.verification_workers) == (5_000, 600_000, 0)
     assert BatchLimits() == BatchLimits(max_actions=512, max_bytes=512 * 1024)
-
-
-def test_an_empty_mempool_gives_an_empty_batch() -> None:
-    assert pool().take_batch(SMALL_GAP_WAIT_MS) == ()
-
-
-def test_spammer_cannot_evict_other_actions() -> None:
-    mempool = pool(max_actions=2)
-    mempool.add(action("honest", 1))
-    mempool.add(action("spammer", 1))
-    for nonce in range(2, 30):
-        with pytest.raises(Busy):
-            mempool.add(action("spammer", nonce))
-    assert next_batch(mempool) == [("honest", 1), ("spammer", 1)]
 
 
 def test_per_source_limit_covers_all_its_actors_and_spares_other_sources(text_snapshot: SnapshotAssertion) -> None:

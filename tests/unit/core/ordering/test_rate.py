@@ -21,24 +21,6 @@ STEPS = st.lists(st.tuples(st.integers(0, 3000), st.sampled_from("abcde"), st.in
 ROOM = st.integers(1, 6)
 
 
-@given(RATES, STEPS, ROOM)
-def test_source_never_exceeds_burst_plus_rate_in_any_interval(limit, steps, room):
-    limiter, now = RateLimiter(limit, max_sources=room), 1_000_000
-    sent: dict[str, list[tuple[int, int]]] = {}
-    for passed, source, most in steps:
-        now += passed
-        taken = limiter.take(source, now_ms=now, max_count=most)
-        assert 0 <= taken <= most
-        sent.setdefault(source, []).append((now, taken))
-        assert len(limiter) <= room
-    for rows in sent.values():
-        for first, (since, _) in enumerate(rows):
-            count = 0
-            for until, taken in rows[first:]:
-                count += taken
-                assert 1000 * count <= 1000 * limit.burst + limit.per_second * (until - since)
-
-
 @pytest.mark.slow
 @given(RATES, STEPS, ROOM)
 def test_limiter_matches_a_reference_token_bucket_with_exact_fractions(limit, steps, room):
@@ -52,6 +34,7 @@ def test_limiter_matches_a_reference_token_bucket_with_exact_fractions(limit, st
         # A source with a full bucket is not tracked, so it gets nothing while the table is full of other sources.
         may = 0 if source not in partial and len(partial) >= room else min(most, int(levels[source]))
         assert limiter.take(source, now_ms=now, max_count=most) == may
+        assert len(limiter) <= room
         levels[source] -= may
 
 

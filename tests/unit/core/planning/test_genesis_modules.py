@@ -94,61 +94,42 @@ def test_modules_are_sorted_by_id() -> None:
     assert found == ResolvedModules((genesis_module(other, CODE), genesis_module(MANIFEST, CODE)), ())
 
 
-@pytest.mark.parametrize(
-    ("maps", "field"),
-    [
-        pytest.param({}, "spec.genesis.modules[0].artifact.configMapKeyRef.name", id="no ConfigMap"),
-        pytest.param(source(other=CODE), "spec.genesis.modules[0].artifact.configMapKeyRef.key", id="no such key"),
-        pytest.param(source(counter__wasm=CODE), "spec.genesis.modules[0].artifact", id="no manifest"),
-        pytest.param(source(counter__wasm=CODE, manifest__json=b"{"), "manifest.json", id="manifest is not JSON"),
-        pytest.param(
-            source(counter__wasm=CODE + bytes(2**22), manifest__json=MANIFEST),
-            "ConfigMap counter, counter.wasm",
-            id="code too large",
-        ),
-        pytest.param(source(counter__wasm=CODE, manifest__json=b"\xff"), "manifest.json", id="manifest is not UTF-8"),
-        pytest.param(source(counter__wasm=CODE, manifest__json=b"[]"), "manifest.json", id="manifest is a list"),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json=b" " * 70_000), "manifest.json", id="manifest too large"
-        ),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json={**MANIFEST, "kind": "x"}),
-            "manifest.json.kind",
-            id="unknown kind",
-        ),
-        pytest.param(
-            source(counter__wasm=b"text", manifest__json={**MANIFEST, "wasm_hash": content_id(b"text")}),
-            "spec.genesis.modules[0] (counter).code",
-            id="code is not WebAssembly",
-        ),
-        pytest.param(
-            source(counter__wasm=CODE + b"\0\2\1x", manifest__json=MANIFEST), "wasm_hash", id="wrong code hash"
-        ),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json={**MANIFEST, "version": "2"}),
-            "spec.genesis.modules[0].version",
-            id="other version",
-        ),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json={**MANIFEST, "module_id": "x"}),
-            "spec.genesis.modules[0].moduleId",
-            id="other module id",
-        ),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json={**MANIFEST, "limits": {"max_emits": 1000}}),
-            "spec.genesis.modules[0] (counter).limits.max_emits",
-            id="limit too high",
-        ),
-        pytest.param(
-            source(counter__wasm=CODE, manifest__json={**MANIFEST, "required_caps": ["purse"]}),
-            "spec.genesis.modules[0] (counter).required_caps",
-            id="unknown capability",
-        ),
-    ],
-)
-def test_invalid_module_is_reported_with_its_field_and_cause(
-    maps: dict[str, ArtifactSource], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+def with_manifest(manifest: Any = MANIFEST, code: bytes = CODE) -> dict[str, ArtifactSource]:
+    return source(counter__wasm=code, manifest__json=manifest)
+
+
+MODULE = "spec.genesis.modules[0]"
+INVALID_MODULES = {
+    "no ConfigMap": ({}, f"{MODULE}.artifact.configMapKeyRef.name"),
+    "no such key": (source(other=CODE), f"{MODULE}.artifact.configMapKeyRef.key"),
+    "no manifest": (source(counter__wasm=CODE), f"{MODULE}.artifact"),
+    "manifest is not JSON": (with_manifest(b"{"), "manifest.json"),
+    "code too large": (with_manifest(code=CODE + bytes(2**22)), "ConfigMap counter, counter.wasm"),
+    "manifest is not UTF-8": (with_manifest(b"\xff"), "manifest.json"),
+    "manifest is a list": (with_manifest(b"[]"), "manifest.json"),
+    "manifest too large": (with_manifest(b" " * 70_000), "manifest.json"),
+    "unknown kind": (with_manifest({**MANIFEST, "kind": "x"}), "manifest.json.kind"),
+    "code is not WebAssembly": (
+        with_manifest({**MANIFEST, "wasm_hash": content_id(b"text")}, b"text"),
+        f"{MODULE} (counter).code",
+    ),
+    "wrong code hash": (with_manifest(code=CODE + b"\0\2\1x"), "wasm_hash"),
+    "other version": (with_manifest({**MANIFEST, "version": "2"}), f"{MODULE}.version"),
+    "other module id": (with_manifest({**MANIFEST, "module_id": "x"}), f"{MODULE}.moduleId"),
+    "limit too high": (
+        with_manifest({**MANIFEST, "limits": {"max_emits": 1000}}),
+        f"{MODULE} (counter).limits.max_emits",
+    ),
+    "unknown capability": (
+        with_manifest({**MANIFEST, "required_caps": ["purse"]}),
+        f"{MODULE} (counter).required_caps",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", INVALID_MODULES)
+def test_invalid_module_is_reported_with_its_field_and_cause(case: str, text_snapshot: SnapshotAssertion) -> None:
+    maps, field = INVALID_MODULES[case]
     found = problem(resolve_modules(spec(), config_maps=maps))
     assert str(found.field).endswith(field)
     assert str(found) == text_snapshot

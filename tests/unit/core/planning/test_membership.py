@@ -130,9 +130,7 @@ def test_new_key_generation_is_created_and_then_published() -> None:
     plan = plan_membership(dataclasses.replace(with_key, rings=rings))
     assert plan.publish is not None
     proposed = build_next_directory(current, plan.publish, now_ms=1)
-    found = find_member(proposed, "aurora-1")
-    assert found is not None
-    assert [key.generation for key in found.keys] == [1, 2]
+    assert [key.generation for key in find_member(proposed, "aurora-1").keys] == [1, 2]
 
     waiting = plan_membership(dataclasses.replace(with_key, rings=rings, pending=proposed))
     assert waiting.publish is None, "one directory at a time"
@@ -144,7 +142,6 @@ def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
     rings = {**begun.rings, "aurora-1": ring("aurora-1", 1, 2)}
     plan = plan_membership(dataclasses.replace(begun, rings=rings, revoked=(revoked_key(lost),)))
 
-    assert plan.publish is not None
     assert plan.publish.reason == "trust generation 2"
     proposed = build_next_directory(begun.current, plan.publish, now_ms=1)
     assert [item.key_id for item in proposed.revoked] == [lost.key_id]
@@ -161,7 +158,6 @@ def test_member_joins_after_catching_up_and_is_removed_on_scale_down() -> None:
     assert [item.member_id for item in grown.members] == [*NAMES, "aurora-4"]
 
     leaving = plan_membership(membership_inputs(topology(4), grown)).publish
-    assert leaving is not None
     assert leaving.reason == "remove aurora-4"
 
 
@@ -212,7 +208,6 @@ def test_threshold_and_fault_model_change_after_the_new_governance_keys_are_trus
     world = topology(4, *keys, governance={"keys": ["one", "two"], "threshold": 2}, consensus={"faultModel": "Crash"})
     current = with_planned_roles(directory())
     first = plan_membership(membership_inputs(world, current)).publish
-    assert first is not None
     assert first.reason == "trust generation 1"
 
     trusted = dataclasses.replace(
@@ -230,7 +225,6 @@ def test_revocation_gets_its_own_epoch_if_no_other_change_is_planned() -> None:
     begun = membership_inputs(topology(), with_planned_roles(directory()), revoked=(revoked_key(foreign),))
 
     publish = plan_membership(begun).publish
-    assert publish is not None
     assert publish.reason == "list revoked keys"
     listed = build_next_directory(begun.current, publish, now_ms=1)
     assert [item.key_id for item in listed.revoked] == ["f" * 32]
@@ -258,9 +252,7 @@ def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key() 
 
 
 def test_node_is_found_by_the_name_of_its_key() -> None:
-    node = node_of_key(topology(), "aurora-3")
-    assert node is not None
-    assert node.node_id == "aurora-3"
+    assert node_of_key(topology(), "aurora-3").node_id == "aurora-3"
     assert node_of_key(topology(), GOVERNANCE) is None
 
 

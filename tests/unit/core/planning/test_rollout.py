@@ -65,7 +65,6 @@ def test_missing_connection_between_two_validators_blocks_replacing_only_the_oth
     apart = [node("a", unconnected_peers=("b",)), node("b", "old", unconnected_peers=("a",))]
     assert step(*apart, node("c")) == RolloutStep(replace="b")
     waiting = step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old"))
-    assert waiting is not None
     assert waiting == RolloutStep(wait_reason=waiting.wait_reason)
     assert (waiting.wait_reason[:2], waiting.wait_reason[-2:]) == ("a ", " b")
     assert waiting.wait_reason == text_snapshot
@@ -79,7 +78,6 @@ def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy(
 def test_pause_and_on_delete_hold_the_rollout_with_a_reason(text_snapshot: SnapshotAssertion) -> None:
     for strategy, cause in (({"pause": True}, "spec.updateStrategy.pause"), ({"type": "OnDelete"}, "OnDelete")):
         held = step(node("a", "old"), node("b", "away"), **strategy)
-        assert held is not None
         assert (held.held, held.replace, cause in held.wait_reason) == (True, "", True)
         assert held.wait_reason == text_snapshot
 
@@ -100,7 +98,6 @@ def test_maintenance_window_opens_daily_and_can_span_midnight(
 ) -> None:
     now_ms = 20_000 * DAY + hour * HOUR
     found = step(node("a", "old"), now_ms=now_ms, window=WindowSpec(start=start, end=end))
-    assert found is not None
     assert found.held == (opens_in is not None)
     assert found.until_ms == (None if opens_in is None else now_ms + opens_in * HOUR)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,6 +19,7 @@ from agentworld_core.world.tree import Tree
 WORLD = "aurora"
 
 
+@functools.cache
 def signer(name: str) -> Ed25519Signer:
     """Return a signing key that is derived from the name."""
     return Ed25519Signer(digest(name.encode()))

@@ -54,7 +54,6 @@ def test_registration_stores_the_public_key_and_the_position():
     result = world.step(register("ada", at=(3, -4)))
     assert [event.kind for event in result.events] == ["step.started", "agent.registered", "nonces.used"]
     agent = AgentRecord.read(world.tree, "ada")
-    assert agent is not None
     assert (agent.public_key, agent.position) == (signer("ada").public_key, [3, -4])
     receipt = result.receipts[0]
     assert (receipt.ok, receipt.code, receipt.height, receipt.position) == (True, "", 1, 0)
@@ -73,9 +72,7 @@ def test_a_move_event_contains_the_old_and_the_new_position():
     world = a_world_of("ada")
     event = world.step(action("ada", "agent.move", {"to": [5, 6]}, 1)).events[1]
     assert (event.kind, event.payload) == ("agent.moved", {"agent_id": "ada", "from": [0, 0], "to": [5, 6]})
-    agent = AgentRecord.read(world.tree, "ada")
-    assert agent is not None
-    assert agent.position == [5, 6]
+    assert AgentRecord.read(world.tree, "ada").position == [5, 6]
 
 
 def test_only_the_creator_of_an_object_can_update_it():
@@ -134,9 +131,7 @@ def test_a_nonce_can_be_used_only_once(repeat, place):
     second = first if repeat == "same action" else action("ada", "agent.move", {"to": [2, 2]}, 1)
     receipts = world.do(first, second) if place == "same step" else [*world.do(first), *world.do(second)]
     assert codes(receipts) == ["", "nonce_used"]
-    agent = AgentRecord.read(world.tree, "ada")
-    assert agent is not None
-    assert agent.position == [1, 1]
+    assert AgentRecord.read(world.tree, "ada").position == [1, 1]
 
 
 def test_a_refused_action_uses_up_its_nonce():
@@ -207,9 +202,7 @@ def test_object_data_at_the_maximum_nesting_depth_is_accepted():
     for _ in range(15):
         data = [data]
     assert codes(world.do(action("ada", "object.create", {"object_id": "deep", "data": data}, 1))) == [""]
-    found = ObjectRecord.read(world.tree, "deep")
-    assert found is not None
-    assert found.data == data
+    assert ObjectRecord.read(world.tree, "deep").data == data
 
 
 def test_a_membership_directory_change_is_recorded_in_the_state():
@@ -244,26 +237,17 @@ ACTIONS = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(st.lists(ACTIONS, max_size=8), max_size=5))
-def test_replaying_the_events_rebuilds_the_state_and_no_action_succeeds_twice(batches):
-    world = World()
+def test_steps_are_deterministic_their_events_rebuild_the_state_and_no_action_succeeds_twice(batches):
+    world, twin = World(), World()
     succeeded = []
     for batch in batches:
-        result = world.step(*batch)
+        result, again = world.step(*batch), twin.step(*batch)
+        assert (result.events, result.receipts, result.tree.root) == (again.events, again.receipts, again.tree.root)
         assert len(result.receipts) == len(batch)
         succeeded += [receipt.action_id for receipt in result.receipts if receipt.ok]
         assert replay_events(world.first, world.events) == world.tree
     assert len(succeeded) == len(set(succeeded))
     assert {event.kind for event in world.events} <= set(EVENT_KINDS)
-
-
-@pytest.mark.slow
-@given(st.lists(ACTIONS, max_size=8), st.lists(ACTIONS, max_size=8))
-def test_the_same_state_and_input_give_the_same_result(before, batch):
-    worlds = [World(), World()]
-    for world in worlds:
-        world.step(*before)
-    one, other = (world.step(*batch) for world in worlds)
-    assert (one.events, one.receipts, one.tree.root) == (other.events, other.receipts, other.tree.root)
 
 
 def _changed(events, index, **fields):

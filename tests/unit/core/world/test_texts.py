@@ -158,13 +158,13 @@ def _texts_of_errors(tree: ast.Module, path: str, errors: set[str]) -> Iterator[
     for call in _calls_of(tree, errors):
         yield from _texts_in(call, path)
         names = {argument.id for argument in call.args if isinstance(argument, ast.Name)}
-        for node in ast.walk(tree):
-            if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) in names:
+        for node in ast.walk(tree) if names else ():
+            if isinstance(node, ast.Assign) and getattr(node.targets[0], "id", "") in names:
                 yield from _texts_in(node.value, path)
 
 
 def _calls_of(tree: ast.Module, names: set[str]) -> list[ast.Call]:
-    return [node for node in ast.walk(tree) if isinstance(node, ast.Call) and ast.unparse(node.func) in names]
+    return [node for node in ast.walk(tree) if isinstance(node, ast.Call) and getattr(node.func, "id", "") in names]
 
 
 def _template_of(text: ast.expr) -> str:

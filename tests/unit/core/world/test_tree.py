@@ -55,7 +55,7 @@ def numbered(count: int, *, start: int = 0) -> dict[bytes, bytes]:
 
 @pytest.mark.slow
 @given(CONTENTS, st.randoms(use_true_random=False))
-def test_the_root_does_not_depend_on_the_order_of_edits(contents, chance):
+def test_the_root_depends_on_every_entry_but_not_on_the_order_of_edits(contents, chance):
     straight = Tree.of(contents)
     keys = list(contents)
     chance.shuffle(keys)
@@ -70,6 +70,9 @@ def test_the_root_does_not_depend_on_the_order_of_edits(contents, chance):
     kept = {key: value for key, value in tree.items() if key in contents}
     assert kept == contents
     assert tree.root == straight.root
+    for key, value in contents.items():
+        assert straight.update({key: value + b"!"}).root != straight.root
+        assert straight.update({key: None}).root != straight.root
 
 
 @pytest.mark.slow
@@ -101,24 +104,16 @@ SPLITTING = st.lists(
 
 
 @pytest.mark.slow
-@given(SPLITTING)
-def test_incremental_updates_give_the_same_root_as_building_the_tree_from_scratch(edits):
-    tree = Tree.empty()
-    contents: dict[bytes, bytes] = {}
-    for changes in edits:
-        tree = tree.update(changes)
-        contents = {key: value for key, value in {**contents, **changes}.items() if value is not None}
-        assert tree.root == Tree.of(contents).root
-    assert dict(tree.items()) == contents
-
-
-@pytest.mark.slow
 @given(SPLITTING, SPLITTING)
-def test_changes_lists_exactly_the_keys_that_differ_between_two_trees(edits, others):
-    one, other = Tree.empty(), Tree.empty()
+def test_updates_give_the_root_of_a_tree_built_from_scratch_and_changes_lists_the_differences(edits, others):
+    one = Tree.empty()
+    contents: dict[bytes, bytes] = {}
     for edit in edits:
         one = one.update(edit)
-        other = one
+        contents = {key: value for key, value in {**contents, **edit}.items() if value is not None}
+        assert one.root == Tree.of(contents).root
+    assert dict(one.items()) == contents
+    other = one
     for edit in others:
         other = other.update(edit)
     for before, after in ((one, other), (other, one), (Tree.empty(), other)):
@@ -136,27 +131,12 @@ def test_one_update_can_collapse_an_inner_node_and_add_keys_next_to_it():
 
 
 @pytest.mark.slow
-@given(CONTENTS)
-def test_different_content_has_a_different_root(contents):
-    tree = Tree.of(contents)
-    for key, value in contents.items():
-        assert tree.update({key: value + b"!"}).root != tree.root
-        assert tree.update({key: None}).root != tree.root
-
-
-@pytest.mark.slow
-@given(CONTENTS, st.binary(max_size=4) | st.text("ab/", max_size=5).map(str.encode))
-def test_items_yields_the_keys_with_a_prefix_in_order(contents, prefix):
-    expected = sorted((key, value) for key, value in contents.items() if key.startswith(prefix))
-    assert list(Tree.of(contents).items(prefix)) == expected
-
-
-@pytest.mark.slow
-@given(CONTENTS, st.data())
-def test_items_resumes_after_a_key_whether_or_not_the_key_exists(contents, data):
-    tree = Tree.of(contents)
+@given(CONTENTS, st.binary(max_size=4) | st.text("ab/", max_size=5).map(str.encode), st.data())
+def test_items_yields_the_keys_with_a_prefix_or_after_any_key_in_order(contents, prefix, data):
+    tree, items = Tree.of(contents), sorted(contents.items())
+    assert list(tree.items(prefix)) == [(key, value) for key, value in items if key.startswith(prefix)]
     after = data.draw(st.sampled_from([*sorted(contents), b"", b"a", b"~"]) | st.binary(max_size=4))
-    assert list(tree.items(after=after)) == sorted((key, value) for key, value in contents.items() if key > after)
+    assert list(tree.items(after=after)) == [(key, value) for key, value in items if key > after]
 
 
 def test_the_empty_tree_has_a_fixed_root_and_no_items():
@@ -201,17 +181,13 @@ def test_an_insertion_rewrites_only_a_few_nodes_even_with_adversarial_keys():
     assert len(set(nodes_of(after)) - set(nodes_of(tree))) <= 9
 
 
-def test_a_leaf_exceeds_the_size_limit_only_if_it_has_a_single_entry():
+def test_nodes_match_the_codec_and_only_a_leaf_with_a_single_entry_exceeds_the_size_limit():
     tree = Tree.of({**numbered(3_000), b"object/x": bytes(MAX_VALUE_BYTES)})
     for data in nodes_of(tree).values():
         node = parse_node(data)
+        assert encode(node) == data
         if isinstance(node, TreeLeaf) and len(node.keys) > 1:
             assert sum(len(key) + len(value) for key, value in zip(node.keys, node.values, strict=True)) <= LEAF_LIMIT
-
-
-def test_node_encodings_match_the_codec():
-    for data in nodes_of(Tree.of(numbered(2_000))).values():
-        assert encode(parse_node(data)) == data
 
 
 @pytest.mark.slow

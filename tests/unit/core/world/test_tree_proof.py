@@ -24,15 +24,6 @@ def large_tree():
 
 
 @pytest.mark.slow
-@given(CONTENTS, KEYS)
-def test_a_proof_yields_the_value_of_a_key_or_none_if_it_is_absent(contents, other):
-    tree = Tree.of(contents)
-    for key in [*contents, other]:
-        proof = decode(StateProof, encode(tree.prove(key)))
-        assert verify_proof(tree.root, key, proof) == contents.get(key)
-
-
-@pytest.mark.slow
 @given(CONTENTS.filter(bool), st.data())
 def test_a_proof_changed_in_any_byte_is_refused(contents, data):
     tree = Tree.of(contents)
@@ -46,12 +37,14 @@ def test_a_proof_changed_in_any_byte_is_refused(contents, data):
 
 @pytest.mark.slow
 @given(CONTENTS, CONTENTS, KEYS)
-def test_a_proof_does_not_verify_against_another_root(contents, others, key):
-    one, other = Tree.of(contents), Tree.of(others)
-    if one == other:
-        return
-    with pytest.raises(AgentWorldError):
-        verify_proof(other.root, key, one.prove(key))
+def test_a_proof_yields_the_value_or_the_absence_of_a_key_but_not_under_another_root(contents, others, any_key):
+    tree, other = Tree.of(contents), Tree.of(others)
+    for key in [*contents, any_key]:
+        proof = decode(StateProof, encode(tree.prove(key)))
+        assert verify_proof(tree.root, key, proof) == contents.get(key)
+    if tree != other:
+        with pytest.raises(AgentWorldError):
+            verify_proof(other.root, any_key, tree.prove(any_key))
 
 
 @pytest.mark.parametrize("key", [b"agent/0400", b"agent/9999", b"agent/04000", b"zebra", b"agent"])

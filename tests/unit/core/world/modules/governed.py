@@ -240,8 +240,15 @@ class GovernedWorld:
 
     def decide(self, changes: Mapping[str, Any]) -> int:
         """Create, dry-run, approve and apply a proposal, and return its number."""
+        number = self.approved(changes)
+        receipt = self.do(AUTHOR, "proposal.apply", {"proposal": number})
+        assert receipt.ok, (receipt, self.report(number))
+        return number
+
+    def approved(self, changes: Mapping[str, Any]) -> int:
+        """Create, dry-run and approve a proposal, and return its number."""
         number = self.propose(changes)
-        for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve"), (AUTHOR, "apply")):
+        for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve")):
             receipt = self.do(actor, f"proposal.{kind}", {"proposal": number})
             assert receipt.ok, (receipt, self.report(number))
         return number

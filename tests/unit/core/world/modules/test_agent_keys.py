@@ -44,9 +44,7 @@ def move(world, agent_id, key_name=""):
 
 def approved(world, assignments):
     """Return the action that applies an approved proposal for these assignments."""
-    number = world.propose({"agent_keys": assignments})
-    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
-    assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
+    number = world.approved({"agent_keys": assignments})
     return world.signed(AUTHOR, "proposal.apply", {"proposal": number})
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
@@ -29,6 +30,7 @@ from tests.unit.core.world.modules.random_blocks import digest_of
 BATCH_LIMITS = {**LIMITS, "max_batch": 64, "max_gas": 100_000, "max_mem_bytes": 2**20, "max_output_bytes": 2**14}
 SEEDS, SUBPROCESS_SEEDS = 10, 3
 ROOT = Path(__file__).parents[5]
+cached_digest_of = functools.cache(digest_of)  # not for a run with a planted bug
 
 
 def append_payload(given: dict[str, Any]) -> Any:
@@ -280,14 +282,17 @@ def test_a_batch_is_charged_the_fuel_it_used_and_a_failed_batch_its_whole_limit(
 @pytest.mark.parametrize("rules", [0, MAX_PROTOCOL_VERSION])
 @pytest.mark.parametrize("seed", few_of(range(SEEDS), 1, 3))
 def test_random_blocks_give_the_same_result_with_and_without_batches(seed: int, rules: int) -> None:
-    (batched, calls), (single, more) = digest_of(seed, rules=rules), digest_of(seed, batches=False, rules=rules)
+    batched, calls = cached_digest_of(seed, rules=rules)
+    single, more = cached_digest_of(seed, batches=False, rules=rules)
     assert batched == single
     assert calls < more
 
 
 @pytest.mark.slow
 def test_random_blocks_give_the_same_result_in_another_process() -> None:
-    mine = "".join(f"{seed} {' '.join(map(str, digest_of(seed)))}\n" for seed in range(SUBPROCESS_SEEDS))
+    mine = "".join(
+        f"{seed} {' '.join(map(str, cached_digest_of(seed, rules=0)))}\n" for seed in range(SUBPROCESS_SEEDS)
+    )
     path = os.pathsep.join([str(ROOT / "node"), str(ROOT)])
     done = subprocess.run(
         [sys.executable, "-m", "tests.unit.core.world.modules.random_blocks", "0", str(SUBPROCESS_SEEDS)],
@@ -319,8 +324,13 @@ def _skips_in_a_reducer(window: BatchWindow, trigger: Any, _state: bytes) -> int
 def test_random_blocks_detect_a_planted_bug_that_uses_a_stale_batch_output(
     mutant: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(BatchWindow, "_find", mutant)
-    assert any(digest_of(seed)[0] != digest_of(seed, batches=False)[0] for seed in range(SEEDS))
+    def is_detected(seed: int) -> bool:
+        single, _ = cached_digest_of(seed, batches=False, rules=0)
+        with monkeypatch.context() as patch:
+            patch.setattr(BatchWindow, "_find", mutant)
+            return digest_of(seed)[0] != single
+
+    assert any(map(is_detected, range(SEEDS)))
 
 
 def test_the_comparison_detects_a_planted_bug_that_builds_on_a_failed_output(

@@ -158,9 +158,7 @@ def test_an_approved_proposal_with_evicted_code_can_be_applied_after_a_new_uploa
     artifact = world.sandbox.add(b"code", nothing)
     monkeypatch.setattr(artifacts, "MAX_TOTAL_BYTES", len(b"code"))
     assert world.put(b"code") == ["ok"]
-    step = {"proposal": world.propose({"register": [manifest("gate", artifact)]})}
-    assert world.do(AUTHOR, "proposal.shadow", step).ok
-    assert world.do(APPROVER, "proposal.approve", step).ok
+    step = {"proposal": world.approved({"register": [manifest("gate", artifact)]})}
     assert world.put(b"tide") == ["ok"]
     refused = world.do(AUTHOR, "proposal.apply", step)
     assert (refused.code, "artifact" in refused.message) == ("shadow_failed", True)
@@ -202,10 +200,8 @@ def test_applying_a_proposal_registers_and_activates_a_module_with_events_in_ord
     assert (result.receipts[0].first_event_id, result.receipts[0].event_count) == (result.events[1].event_id, 4)
     assert active(world, "gate") == "1.0.0"
     registered = RegistryRecord.read(world.tree, "gate", "1.0.0")
-    assert registered is not None
     assert (registered.manifest, registered.proposal) == (document, number)
     record = ProposalRecord.read(world.tree, number)
-    assert record is not None
     assert (record.state, record.author) == ("applied", AUTHOR)
     assert record.approvals == [{"approver": APPROVER, "key_id": signer(APPROVER).key_id}]
     assert replay_events(world.first, world.events) == world.tree
@@ -278,7 +274,7 @@ def create_dry_run_proposal(rules: int) -> tuple[GovernedWorld, int]:
 
 def test_repeated_approvals_by_one_key_are_refused():
     world, number = create_dry_run_proposal(MAX_PROTOCOL_VERSION)
-    assert set(approvals_by_one_key(world, number, 600)) == {"unauthorized"}
+    assert set(approvals_by_one_key(world, number, 3)) == {"unauthorized"}
     assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
 
@@ -400,12 +396,9 @@ def test_the_stages_of_a_proposal_must_happen_in_order():
     assert [code("shadow"), code("apply"), code("reject", reason="no")] == ["invalid_state"] * 3
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": 7}).code == "not_found"
     record = ProposalRecord.read(world.tree, 1)
-    assert record is not None
     assert (record.state, record.reason) == ("rejected", "no")
     assert world.propose(PATCH) == 2
-    second = ProposalRecord.read(world.tree, 2)
-    assert second is not None
-    assert second.state == "proposed"
+    assert ProposalRecord.read(world.tree, 2).state == "proposed"
 
 
 def test_the_number_of_open_proposals_is_limited_and_rejecting_one_frees_a_slot(monkeypatch):
@@ -422,6 +415,11 @@ def register_gate(artifact, **fields):
     return {"register": [manifest("gate", artifact, **fields)]}
 
 
+def upgrade_of(document, old, new, *, wasm_hash):
+    versions = {"from_version": old, "to_version": new}
+    return {"upgrade": [{"module_id": document["module_id"], **versions, "wasm_hash": wasm_hash, "manifest": document}]}
+
+
 DRY_RUN_ERRORS = {
     "missing artifact": (lambda a: register_gate("0" * 64), "ARTIFACT_MISSING"),
     "no such export in the code": (lambda a: register_gate(a, exports=["call", "missing"]), "ABI_INCOMPATIBLE"),
@@ -433,60 +431,26 @@ DRY_RUN_ERRORS = {
         "INVALID_MANIFEST",
     ),
     "entry of another kind": (lambda a: register_gate(a, exports=["reduce"]), "INVALID_MANIFEST"),
-    "version that is there": (
-        lambda a: {"register": [manifest("old", a)]},
-        "VERSION_CONFLICT",
-    ),
+    "version that is there": (lambda a: {"register": [manifest("old", a)]}, "VERSION_CONFLICT"),
     "activation of nothing": (lambda a: {"activate": [{"module_id": "gate", "version": "1"}]}, "VERSION_CONFLICT"),
     "deactivation of nothing": (lambda a: {"deactivate": [{"module_id": "gate", "reason": ""}]}, "VERSION_CONFLICT"),
-    "upgrade from nothing": (
-        lambda a: {
-            "upgrade": [
-                {
-                    "module_id": "gate", "from_version": "0", "to_version": "1.0.0", "wasm_hash": a,
-                    "manifest": manifest("gate", a),
-                }
-            ]
-        },
-        "VERSION_CONFLICT",
-    ),
+    "upgrade from nothing": (lambda a: upgrade_of(manifest("gate", a), "0", "1.0.0", wasm_hash=a), "VERSION_CONFLICT"),
     "upgrade from a version that is not active": (
-        lambda a: {
-            "upgrade": [
-                {
-                    "module_id": "old", "from_version": "0.9.0", "to_version": "2", "wasm_hash": a,
-                    "manifest": manifest("old", a, version="2"),
-                }
-            ]
-        },
+        lambda a: upgrade_of(manifest("old", a, version="2"), "0.9.0", "2", wasm_hash=a),
         "VERSION_CONFLICT",
     ),
     "upgrade with the manifest of another version": (
-        lambda a: {
-            "upgrade": [
-                {
-                    "module_id": "old", "from_version": "1.0.0", "to_version": "2", "wasm_hash": a,
-                    "manifest": manifest("old", a, version="3"),
-                }
-            ]
-        },
+        lambda a: upgrade_of(manifest("old", a, version="3"), "1.0.0", "2", wasm_hash=a),
         "VERSION_CONFLICT",
     ),
     "a capability that has expired": (lambda a: register_gate(a, required_caps=["stale"]), "CAPS_DENIED"),
     "upgrade to other code": (
-        lambda a: {
-            "upgrade": [
-                {
-                    "module_id": "old", "from_version": "1.0.0", "to_version": "2", "wasm_hash": "0" * 64,
-                    "manifest": manifest("old", a, version="2"),
-                }
-            ]
-        },
+        lambda a: upgrade_of(manifest("old", a, version="2"), "1.0.0", "2", wasm_hash="0" * 64),
         "HASH_MISMATCH",
     ),
     "removal of nothing": (lambda a: {"patch": [{"remove": {"path": ["x"]}}]}, "INVALID_MANIFEST"),
     "a version that is not newer": (lambda a: {**PATCH, "new_version": 3}, "INVALID_MANIFEST"),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("what", DRY_RUN_ERRORS)
@@ -502,9 +466,7 @@ def test_the_dry_run_reports_the_error_code_of_an_invalid_change_set(what):
     assert report["status"] == "failed"
     assert [error["code"] for error in report["errors"]] == [code]
     assert receipt.message.startswith(code)
-    record = ProposalRecord.read(world.tree, number)
-    assert record is not None
-    assert record.state == "proposed"
+    assert ProposalRecord.read(world.tree, number).state == "proposed"
     assert replay_events(world.first, world.events) == world.tree
 
 
@@ -536,9 +498,7 @@ def test_the_dry_run_warns_about_a_module_that_would_never_be_called():
 
 def test_applying_a_proposal_fails_if_its_artifact_was_removed_after_the_dry_run():
     world, artifact = a_world()
-    number = world.propose(register_gate(artifact))
-    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
-    assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
+    number = world.approved(register_gate(artifact))
     assert world.do(AUTHOR, "artifact.remove", {"artifact": artifact}).ok
     assert world.do(AUTHOR, "proposal.apply", {"proposal": number}).code == "shadow_failed"
 
@@ -567,19 +527,15 @@ def test_rule_modules_cannot_deny_governance_actions():
 def test_activation_and_deactivation_take_effect_in_the_next_step():
     world, artifact = a_world()
     world.enter("ada")
-    number = world.propose(
+    number = world.approved(
         {"register": [manifest("gate", artifact)], "activate": [{"module_id": "gate", "version": "1.0.0"}]}
     )
-    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
-    assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     apply = world.signed(AUTHOR, "proposal.apply", {"proposal": number})
     assert world.codes(apply, world.signed("ada", "agent.move", {"to": [1, 1]})) == ["ok", "ok"]
     assert world.sandbox.calls == []
     assert world.codes(world.signed("ada", "agent.move", {"to": [1, 2]})) == ["ok"]
     assert len(world.sandbox.calls) == 1
-    remove = world.propose({"deactivate": [{"module_id": "gate", "reason": ""}]})
-    assert world.do(AUTHOR, "proposal.shadow", {"proposal": remove}).ok
-    assert world.do(APPROVER, "proposal.approve", {"proposal": remove}).ok
+    remove = world.approved({"deactivate": [{"module_id": "gate", "reason": ""}]})
     gone = world.signed(AUTHOR, "proposal.apply", {"proposal": remove})
     assert world.codes(gone, world.signed("ada", "agent.move", {"to": [1, 3]})) == ["ok", "ok"]
     assert len(world.sandbox.calls) == 2

@@ -120,8 +120,9 @@ def test_separate_calls_count_against_the_fuel_of_the_block():
     assert len(world.sandbox.calls) <= STEP_FUEL // MAX_GAS + listings
 
 
-@pytest.mark.slow
-def test_separate_calls_count_against_the_call_limit_of_the_block():
+def test_separate_calls_count_against_the_call_limit_of_the_block(monkeypatch):
+    assert STEP_CALLS == 16_384, "existing blocks depend on it"
+    monkeypatch.setattr("agentworld_core.world.modules.execution.STEP_CALLS", 1500)
     world = create_world(program_of(["!", *[""] * 999]))
     result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(20)])
-    assert (result.exhausted, len(world.sandbox.calls)) == (True, STEP_CALLS)
+    assert (result.exhausted, len(world.sandbox.calls)) == (True, 1500)

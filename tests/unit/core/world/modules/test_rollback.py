@@ -9,7 +9,6 @@ import pytest
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.state_records import (
     ActiveRecord,
-    ManifestRecord,
     ModuleStateRecord,
     PreviousRecord,
     read_manifest,
@@ -49,7 +48,6 @@ def version_and_state(world: GovernedWorld) -> tuple[str, bytes]:
 
 
 def active_count(world: GovernedWorld) -> int:
-    assert isinstance(read_manifest(world.tree), ManifestRecord)
     return read_manifest(world.tree).active
 
 
@@ -58,7 +56,6 @@ def test_a_rollback_restores_version_and_state_and_a_second_rollback_undoes_it()
     world = a_world()
     number = world.propose(ROLLBACK)
     since = PreviousRecord.read(world.tree, "tally")
-    assert since is not None
     assert (since.version, since.state) == ("1.0.0", b"a")
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
     says = f"rolls tally back from 2 to 1.0.0, with its state of before height {since.tick}"
@@ -85,9 +82,7 @@ def test_a_rollback_restores_version_and_state_and_a_second_rollback_undoes_it()
 
 def test_the_rest_of_the_block_after_a_rollback_still_runs_the_replaced_version():
     world = a_world()
-    number = world.propose(ROLLBACK)
-    for actor, kind in ((AUTHOR, "shadow"), (APPROVER, "approve")):
-        assert world.do(actor, f"proposal.{kind}", {"proposal": number}).ok
+    number = world.approved(ROLLBACK)
     apply, move = world.signed(AUTHOR, "proposal.apply", {"proposal": number}), {"to": [1, 0]}
     world.step(apply, world.signed("ada", "agent.move", move))
     assert version_and_state(world) == ("1.0.0", b"ab")
@@ -133,17 +128,17 @@ def test_a_rollback_does_not_affect_other_modules():
 
 
 @pytest.mark.parametrize(
-    ("changes", "code"),
+    "changes",
     [
-        ({"rollback": [{"module_id": "nobody", "reason": ""}]}, "shadow_failed"),
-        ({**ROLLBACK, "activate": [{"module_id": "tally", "version": "1.0.0"}]}, "shadow_failed"),
-        ({**ROLLBACK, "deactivate": [{"module_id": "tally", "reason": ""}]}, "shadow_failed"),
+        {"rollback": [{"module_id": "nobody", "reason": ""}]},
+        {**ROLLBACK, "activate": [{"module_id": "tally", "version": "1.0.0"}]},
+        {**ROLLBACK, "deactivate": [{"module_id": "tally", "reason": ""}]},
     ],
 )
-def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes: dict[str, Any], code: str):
+def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes: dict[str, Any]):
     world = a_world()
     number = world.propose(changes)
-    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == code
+    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == "shadow_failed"
     assert world.report(number)["errors"][0]["code"] == "VERSION_CONFLICT"
     assert world.report(number)["errors"][0]["path"].startswith("changes.rollback.")
 

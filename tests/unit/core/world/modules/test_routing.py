@@ -155,9 +155,7 @@ def test_a_rule_can_override_an_action():
     world.install("bend", deciding(verdict="modify", override_action=override), role="rule")
     result = world.move("ada")
     assert kinds(result) == ["rule.decided", "action.overridden", "agent.moved"]
-    agent = AgentRecord.read(world.tree, "ada")
-    assert agent is not None
-    assert agent.position == [0, 9]
+    assert AgentRecord.read(world.tree, "ada").position == [0, 9]
 
 
 @pytest.mark.parametrize(
