@@ -22,7 +22,6 @@ from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import ActionEnvelope, Actions, Blocks
 from tests.unit.client.scripted import hang_up, refusal, scripted
 from tests.unit.core.ledger.chains import Chain, make_head
@@ -42,6 +41,14 @@ def pooled(action: ActionEnvelope) -> dict[str, Any]:
 def later(retry_after_ms: object) -> dict[str, Any]:
     error = {"code": "rate_limited", "message": "too fast", "retryable": True, "retry_after_ms": retry_after_ms}
     return {"error": error}
+
+
+async def status_error(*answers: Any, **options: Any) -> tuple[GatewayError, int]:
+    """Return the error of a request for the status, and the number of attempts."""
+    async with scripted(*answers) as gateway, GatewayClient(gateway.url, **options) as client:
+        with pytest.raises(GatewayError) as caught:
+            await client.status()
+    return caught.value, len(gateway.requests)
 
 
 class TestRetries:
@@ -64,33 +71,17 @@ class TestRetries:
             client.patience = 60
             assert await client.status() == {"status": "fine"}
 
-    async def test_retried_submission_has_an_identical_body(self) -> None:
-        actions = [register("ada"), register("bob")]
+    @pytest.mark.parametrize(("count", "size"), [(2, 1), (50, 15_000)])
+    async def test_retried_submission_has_an_identical_body(self, count: int, size: int) -> None:
+        actions = [action("ada", "object.create", {"object_id": f"o{n}", "data": "x" * size}, n) for n in range(count)]
         async with scripted(hang_up, results_of(*actions)) as gateway, GatewayClient(gateway.url) as client:
-            assert [item["status"] for item in await client.submit(actions)] == ["pooled", "pooled"]
-        bodies = [body for _, _, body in gateway.requests]
-        assert bodies == [encode(Actions(tuple(actions)))] * 2
-
-    async def test_large_body_is_resent_in_full(self) -> None:
-        actions = [action("ada", "object.create", {"object_id": f"o{n}", "data": "x" * 15_000}, n) for n in range(50)]
-        async with scripted(hang_up, results_of(*actions)) as gateway, GatewayClient(gateway.url) as client:
-            await client.submit(actions)
-        assert [len(body) for _, _, body in gateway.requests] == [len(encode(Actions(tuple(actions))))] * 2
+            assert [item["status"] for item in await client.submit(actions)] == ["pooled"] * count
+        assert [body for _, _, body in gateway.requests] == [encode(Actions(tuple(actions)))] * 2
 
     async def test_non_retryable_error_is_not_retried(self) -> None:
-        wrong = refusal(400, "invalid_field", retryable=False)
-        async with scripted(wrong, OK) as gateway, GatewayClient(gateway.url) as client:
-            with pytest.raises(GatewayError) as caught:
-                await client.status()
-        error = caught.value
-        assert (error.code, error.status, error.field, error.remedy, error.retryable) == (
-            "invalid_field",
-            400,
-            "f",
-            "r",
-            False,
-        )
-        assert len(gateway.requests) == 1
+        error, attempts = await status_error(refusal(400, "invalid_field", retryable=False), OK)
+        assert (error.code, error.status, error.field, error.remedy) == ("invalid_field", 400, "f", "r")
+        assert (error.retryable, attempts) == (False, 1)
 
     async def test_retry_waits_for_retry_after_ms(self) -> None:
         times: list[float] = []
@@ -124,31 +115,22 @@ class TestRetries:
         assert (caught.value.retryable, caught.value.retry_after_ms) == (True, 1000)
 
     async def test_retry_delay_longer_than_the_timeout_fails_immediately(self) -> None:
-        answer = web.json_response(later(60_000), status=429)
-        async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=30) as client:
-            with pytest.raises(GatewayError, match="too fast") as caught:
-                await client.status()
-        assert caught.value.retry_after_ms == 60_000
-        assert caught.value.as_dict()["retry_after_ms"] == 60_000
-        assert len(gateway.requests) == 1
+        error, attempts = await status_error(web.json_response(later(60_000), status=429), patience=30)
+        assert error.retry_after_ms == error.as_dict()["retry_after_ms"] == 60_000
+        assert ("too fast" in str(error), attempts) == (True, 1)
 
     @pytest.mark.parametrize("value", [-1, 0, True, 1.5, "1", None, {}, pytest.param(10**400, id="huge")])
     async def test_invalid_retry_after_ms_is_ignored(self, value: object) -> None:
         results = web.json_response({"results": [later(value)]})
         async with scripted(results) as gateway, GatewayClient(gateway.url, patience=5) as client:
             assert await client.submit([register("ada")]) == [later(value)]
-        refused = web.json_response(later(value), status=429)
-        async with scripted(refused) as gateway, GatewayClient(gateway.url, patience=0) as client:
-            with pytest.raises(GatewayError) as caught:
-                await client.status()
-        assert caught.value.retry_after_ms == 0
+        error, _ = await status_error(web.json_response(later(value), status=429), patience=0)
+        assert error.retry_after_ms == 0
 
     async def test_retries_stop_at_the_timeout(self) -> None:
-        busy = refusal(503, "busy", retryable=True)
-        async with scripted(busy) as gateway, GatewayClient(gateway.url, patience=1) as client:
-            with pytest.raises(GatewayError, match="busy"):
-                await client.status()
-        assert len(gateway.requests) >= 2
+        error, attempts = await status_error(refusal(503, "busy", retryable=True), patience=1)
+        assert "busy" in str(error)
+        assert attempts >= 2
 
     async def test_unreachable_or_malformed_address_is_named_in_the_error(self, silent_address: str) -> None:
         async with GatewayClient(f"http://{silent_address}", patience=0) as client:
@@ -180,7 +162,6 @@ class TestResponses:
         assert await self.ask(web.Response(body=encode(chain.genesis.directory)), "directory") == (
             chain.genesis.directory
         )
-        assert genesis_hash(chain.genesis)
 
     async def test_head_is_none_before_the_first_block(self) -> None:
         assert await self.ask(refusal(404, "not_found", retryable=False), "head") is None

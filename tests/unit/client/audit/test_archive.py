@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import errno
+import functools
 import gzip
 import io
 import os
@@ -39,6 +41,7 @@ from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_hash
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain, make_genesis, with_fields
+from tests.unit.virtual import VirtualLoop
 
 Entries = list[tuple[str, bytes]]
 HEIGHT = 8
@@ -49,9 +52,15 @@ def chain() -> Chain:
     return a_chain()
 
 
+@pytest.fixture(scope="module")
+def archive_bytes(chain: Chain, tmp_path_factory: pytest.TempPathFactory) -> bytes:
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        return read(runner.run(exported(chain, tmp_path_factory.mktemp("archive") / "world.tar")).file)
+
+
 @pytest.fixture
-async def archive(chain: Chain, tmp_path: Path) -> Path:
-    await exported(chain, tmp_path / "world.tar")
+def archive(archive_bytes: bytes, tmp_path: Path) -> Path:
+    (tmp_path / "world.tar").write_bytes(archive_bytes)
     return tmp_path / "world.tar"
 
 
@@ -68,7 +77,12 @@ async def checked(path: Path, *, replay: bool = False, **options: Any) -> Verifi
 
 
 def entries(path: Path) -> Entries:
-    with tarfile.open(path) as tar:
+    return list(_parse_tar(read(path)))
+
+
+@functools.cache
+def _parse_tar(data: bytes) -> Entries:
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         return [(item.name, (tar.extractfile(item) or open("/dev/null", "rb")).read()) for item in tar]
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
+import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
@@ -30,16 +32,26 @@ def moves(height: int, *, by: int = 0) -> list[ActionEnvelope]:
     return [action(name, "agent.move", {"to": [height + by, place]}, height + by) for place, name in enumerate(PEOPLE)]
 
 
+@functools.cache
 def a_chain(heights: int, *, other_from: int | None = None) -> Chain:
-    """Build a chain with one block of registrations, followed by blocks of three moves.
+    """Return a shared chain with one block of registrations, followed by blocks of three moves.
 
     The moves differ from the default chain's starting at the height ``other_from``.
     """
-    made = Chain()
-    made.commit(*[register(name) for name in PEOPLE])
-    for height in range(2, heights + 1):
-        made.commit(*moves(height, by=0 if other_from is None or height < other_from else 100))
-    return made
+    if heights == 1:
+        return extended(Chain(), map(register, PEOPLE))
+    if other_from is None:
+        return extended(a_chain(heights - 1), moves(heights))
+    before = a_chain(heights - 1) if heights == other_from else a_chain(heights - 1, other_from=other_from)
+    return extended(before, moves(heights, by=100))
+
+
+def extended(chain: Chain, actions: Iterable[ActionEnvelope]) -> Chain:
+    """Return a copy of the chain with one more block."""
+    longer = copy.copy(chain)
+    longer.bundles, longer.executions, longer.blobs = [*chain.bundles], [*chain.executions], {**chain.blobs}
+    longer.commit(*actions)
+    return longer
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +91,6 @@ class TestDivergentHeight:
     async def test_divergence_at_any_height_is_found_in_logarithmic_probes(self, chain: Chain, parted: int) -> None:
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=parted))
         found = await compare(one, other)
-        assert found.divergence is not None
         assert (found.agreed, found.divergence.height, found.compared) == (parted - 1, parted, HEIGHT)
         assert found.probes <= 1 + math.ceil(math.log2(HEIGHT))
         assert probed(one) == probed(other) == found.probes
@@ -97,10 +108,8 @@ class TestDivergentHeight:
             await compare(one, other, up_to=HEIGHT)
 
     async def test_extra_action_is_reported_as_a_batch_difference(self, chain: Chain) -> None:
-        shorter = a_chain(HEIGHT - 1)
-        shorter.commit(*moves(HEIGHT)[:2])
+        shorter = extended(a_chain(HEIGHT - 1), moves(HEIGHT)[:2])
         found = (await compare(ChainSource(chain), ChainSource(shorter))).divergence
-        assert found is not None
         assert (found.position, found.actions) == (2, (moves(HEIGHT)[2].action_id, ""))
 
 
@@ -112,7 +121,6 @@ class TestDivergentResult:
     async def test_forged_event_is_traced_to_its_action(self, chain: Chain, height: int, position: int) -> None:
         source, event, _ = with_wrong(chain, height, event=1 + position)
         found = await self.differing(source, chain)
-        assert event is not None
         assert (found.what, found.field, found.position, found.number) == ("event", "kind", position, event.event_id)
         assert found.action_id == moves(height)[position].action_id
         assert str(found).endswith(f"{SIDES[0]} agent.moved_elsewhere, {SIDES[1]} agent.moved")
@@ -157,7 +165,6 @@ class TestDivergentResult:
         source, _, _ = with_wrong(chain, 9, event=1)
         source.blobs.clear()
         found = (await compare(source, ChainSource(chain))).divergence
-        assert found is not None
         assert (found.height, found.difference) == (9, None)
         assert found.fields == ("event_root", "journal_ref", "signature", "segments")
 
@@ -175,11 +182,9 @@ class TestVerdicts:
     async def test_replay_determines_which_source_is_correct(self, chain: Chain, height: int) -> None:
         source, _, _ = with_wrong(chain, height, event=2)
         found = (await compare(source, ChainSource(chain), replay=True)).divergence
-        assert found is not None
         wrong, right = found.verdicts
         assert (wrong.right, right.right) == (False, True)
         assert "block.event_root" in wrong.error
-        assert wrong.difference is not None
         assert (wrong.difference.position, wrong.difference.executed) == (1, "agent.moved")
         assert found.as_dict()["verdicts"][0]["difference"]["position"] == 1
 
@@ -189,7 +194,6 @@ class TestVerdicts:
         source.blobs.clear()
         right = ChainSource(chain)
         found = (await compare(source, right, replay=True)).divergence
-        assert found is not None
         assert [verdict.right for verdict in found.verdicts] == [False, True]
         right.blobs.clear()
         with pytest.raises(VerificationFailed):
@@ -199,7 +203,6 @@ class TestVerdicts:
 
     async def test_two_valid_certified_branches_are_both_correct(self, chain: Chain) -> None:
         found = await compare(ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=12)), replay=True)
-        assert found.divergence is not None
         assert [verdict.right for verdict in found.divergence.verdicts] == [True, True]
 
     async def test_block_without_a_quorum_gets_a_certificate_error(self, chain: Chain) -> None:
@@ -207,7 +210,6 @@ class TestVerdicts:
         bundle = source.bundles[-1]
         source.bundles[-1] = dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=("a",)))
         found = (await compare(ChainSource(chain), source, replay=True)).divergence
-        assert found is not None
         assert found.verdicts[0].right
         assert "certificate" in found.verdicts[1].error
 

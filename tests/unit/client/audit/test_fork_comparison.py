@@ -39,7 +39,6 @@ async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> No
     world.agent("ada").act("counter.add", by=3)
     future.agent("ada").act("counter.add", by=4)
     found = await compared(tmp_path, future, world)
-    assert found is not None
     assert (found.origin.world_id, found.origin.height, found.worlds, found.alike) == (
         "world",
         2,
@@ -63,7 +62,6 @@ async def test_the_seals_of_transcripts_are_no_difference(tmp_path: Path) -> Non
     for one in (world, future):
         one.agent("ada").act("object.create", object_id="note", data=one.name)
     found = await compared(tmp_path, future, world)
-    assert found is not None
     assert found.alike == 1
     assert [action["payload"]["object_id"] for action in found.as_dict()["parted"]] == ["note", "note"]
 
@@ -75,7 +73,6 @@ async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path: Path
     for one in (world, future):
         one.step([one.agent("ada").action("message.send", to="bob", body="hello")])
     found = await compared(tmp_path, world, future)
-    assert found is not None
     assert found.alike == 0
     first, second = found.as_dict()["parted"]
     assert (first["actor_id"], second["actor_id"], second["code"]) == ("bob", "ada", "not_found")
@@ -87,7 +84,6 @@ async def test_sibling_forks_match_if_one_is_a_prefix_of_the_other(tmp_path: Pat
     for future in (*futures, futures[0]):
         future.agent("ada").act("counter.add", by=1)
     found = await compared(tmp_path, *futures)
-    assert found is not None
     assert (found.worlds, found.alike, found.parted) == (("one", "two"), 1, None)
 
 

@@ -22,7 +22,7 @@ from agentworld_core.messages import EventSegment
 from agentworld_core.world.tree import Tree
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.client.scripted import scripted
-from tests.unit.core.ledger.chains import Chain, make_certificate, resign, with_fields
+from tests.unit.core.ledger.chains import Chain, recertified, with_fields
 from tests.unit.core.membership.worlds import successor
 
 
@@ -34,10 +34,6 @@ def chain() -> Chain:
 @pytest.fixture
 def source(chain: Chain) -> ChainSource:
     return ChainSource(chain)
-
-
-async def inspector(source: ChainSource) -> Inspector:
-    return await Inspector.open(source)
 
 
 class TestLookups:
@@ -54,7 +50,7 @@ class TestLookups:
     async def test_state_is_rebuilt_at_any_height(
         self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
     ) -> None:
-        it = await inspector(source)
+        it = await Inspector.open(source)
         for height, expected in ((4, {"lit": False}), (5, {"lit": False}), (6, {"lit": True}), (8, {"lit": True})):
             found = await it.state("object/lamp", height=height)
             assert (found["value"]["data"], found["height"]) == (expected, height)
@@ -67,16 +63,16 @@ class TestLookups:
 
     async def test_receipt_includes_its_action(self, chain: Chain, source: ChainSource) -> None:
         refused = chain.bundles[6].batch.actions[0]
-        found = await (await inspector(source)).receipt(refused.action_id)
+        found = await (await Inspector.open(source)).receipt(refused.action_id)
         assert (found["height"], found["ok"], found["code"]) == (7, False, "unauthorized")
         assert found["action"]["action_kind"] == "object.update"
         source.pooled.add("a" * 64)
-        assert (await (await inspector(source)).receipt("a" * 64))["proof"] == []
+        assert (await (await Inspector.open(source)).receipt("a" * 64))["proof"] == []
 
     async def test_snapshot_is_found_by_height_and_by_hash(
         self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
     ) -> None:
-        it = await inspector(source)
+        it = await Inspector.open(source)
         found = await it.snapshot("6")
         assert found == await it.snapshot(chain.bundles[5].block.snapshot_ref or "")
         assert (found["epoch"], found["state_root"]) == (6, chain.bundles[5].block.state_root)
@@ -88,14 +84,14 @@ class TestLookups:
         self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
     ) -> None:
         segment = chain.bundles[7].block.segments[1]
-        found = await (await inspector(source)).segment(segment.content_hash)
+        found = await (await Inspector.open(source)).segment(segment.content_hash)
         assert (found["height"], found["events"][0]["event_id"]) == (8, segment.from_event_id)
         stray = encode(EventSegment(chain.executions[0].events[1:2]))
         source.blobs[content_id(stray)] = stray
-        found = await (await inspector(source)).segment(content_id(stray))
+        found = await (await Inspector.open(source)).segment(content_id(stray))
         assert (found["height"], len(found["proof"])) == (None, 1)
         with pytest.raises(NotFound) as caught:
-            await (await inspector(source)).segment(chain.bundles[7].block.receipts_root)
+            await (await Inspector.open(source)).segment(chain.bundles[7].block.receipts_root)
         assert str(caught.value) == text_snapshot
 
 
@@ -108,7 +104,7 @@ class TestLookups:
 )  # fmt: skip
 async def test_missing_item_raises_not_found(source: ChainSource, ask: str, name: str) -> None:
     with pytest.raises(NotFound):
-        await getattr(await inspector(source), ask)(name)
+        await getattr(await Inspector.open(source), ask)(name)
 
 
 @pytest.mark.parametrize(
@@ -118,13 +114,13 @@ async def test_missing_item_raises_not_found(source: ChainSource, ask: str, name
 )  # fmt: skip
 async def test_malformed_id_raises_invalid_field(source: ChainSource, ask: str, name: str) -> None:
     with pytest.raises(InvalidField):
-        await getattr(await inspector(source), ask)(name)
+        await getattr(await Inspector.open(source), ask)(name)
 
 
 class TestTamperedSource:
     async def failure(self, source: ChainSource, ask: str, name: str) -> VerificationFailed:
         with pytest.raises(VerificationFailed) as caught:
-            await getattr(await inspector(source), ask)(name)
+            await getattr(await Inspector.open(source), ask)(name)
         return caught.value
 
     @pytest.mark.parametrize(
@@ -138,7 +134,7 @@ class TestTamperedSource:
         source.bundles[7] = with_fields(source.bundles[7], part, **fields)
         if fields == {"directory_epoch": 7}:
             with pytest.raises(NotFound):
-                await (await inspector(source)).block("8")
+                await (await Inspector.open(source)).block("8")
             return
         assert (await self.failure(source, "block", "8")).height == 8
 
@@ -174,8 +170,7 @@ class TestTamperedSource:
     async def test_journal_that_does_not_match_the_signed_state_root_is_rejected(
         self, chain: Chain, source: ChainSource
     ) -> None:
-        block = resign(dataclasses.replace(chain.bundles[7].block, state_root="1" * 64), "a")
-        source.bundles[7] = dataclasses.replace(source.bundles[7], block=block, certificate=make_certificate(block))
+        source.bundles[7] = recertified(chain.bundles[7], state_root="1" * 64)
         error = await self.failure(source, "state", "agent/ada")
         assert (error.height, error.place) == (8, "block.state_root")
 
@@ -184,7 +179,7 @@ class TestTamperedSource:
             await Inspector.open(source, trusted_genesis="a" * 64)
         source.world = dataclasses.replace(source.world, created_at_ms=5)
         with pytest.raises(VerificationFailed):
-            await inspector(source)
+            await Inspector.open(source)
 
 
 class TestGatewayProofs:

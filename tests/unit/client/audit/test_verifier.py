@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -26,10 +25,9 @@ from tests.unit.core.ledger.chains import (
     PARAMETERS,
     Chain,
     commit_agent_keys,
-    make_certificate,
     make_genesis,
     make_head,
-    resign,
+    recertified,
     with_fields,
 )
 from tests.unit.core.membership.worlds import successor
@@ -202,66 +200,35 @@ async def test_stored_blocks_of_another_world_are_ignored(chain: Chain, tmp_path
     assert (await verify(World(chain), tmp_path)).state_root == chain.state.state_root
 
 
-def tampered(chain: Chain, how: str) -> Sequence[BlockBundle]:
-    """Return the chain's blocks, with the third one tampered with as ``how`` specifies."""
-    bundles = list(chain.bundles)
-    good = bundles[2]
-    moved = action("ada", "agent.move", {"to": [99, 99]}, 1)
-    wrong = {
-        "block": lambda: with_fields(good, "block", state_root="a" * 64),
-        "signed block": lambda: dataclasses.replace(
-            good, block=resign(dataclasses.replace(good.block, state_root="a" * 64), "a")
-        ),
-        "certified block": lambda: certified(resign(dataclasses.replace(good.block, state_root="a" * 64), "a"), good),
-        "batch": lambda: with_fields(good, "batch", actions=(moved,)),
-        "action": lambda: with_fields(
-            good, "batch", actions=(dataclasses.replace(good.batch.actions[0], signature=bytes(64)),)
-        ),
-        "certificate": lambda: with_fields(good, "certificate", votes=good.certificate.votes[:2]),
-        "vote": lambda: with_fields(
-            good,
-            "certificate",
-            votes=(dataclasses.replace(good.certificate.votes[0], signature=bytes(64)), *good.certificate.votes[1:]),
-        ),
-        "other height": lambda: bundles[3],
-        "other parent": lambda: certified(resign(dataclasses.replace(good.block, prev_block_hash="b" * 64), "a"), good),
-        "directory": lambda: certified(resign(dataclasses.replace(good.block, directory_epoch=2), "a"), good),
-    }[how]()
-    bundles[2] = wrong
-    return bundles
+def tampered_blocks(chain: Chain) -> dict[str, BlockBundle]:
+    """Return wrong versions of the chain's third block, by the part that is wrong."""
+    good = chain.bundles[2]
+    unsigned_action = dataclasses.replace(good.batch.actions[0], signature=bytes(64))
+    unsigned_vote = dataclasses.replace(good.certificate.votes[0], signature=bytes(64))
+    certified = recertified(good, state_root="a" * 64)
+    return {
+        "block": with_fields(good, "block", state_root="a" * 64),
+        "signed block": dataclasses.replace(good, block=certified.block),
+        "certified block": certified,
+        "batch": with_fields(good, "batch", actions=(action("ada", "agent.move", {"to": [99, 99]}, 1),)),
+        "action": with_fields(good, "batch", actions=(unsigned_action,)),
+        "certificate": with_fields(good, "certificate", votes=good.certificate.votes[:2]),
+        "vote": with_fields(good, "certificate", votes=(unsigned_vote, *good.certificate.votes[1:])),
+        "other height": chain.bundles[3],
+        "other parent": recertified(good, prev_block_hash="b" * 64),
+        "directory": recertified(good, directory_epoch=2),
+    }
 
 
-def certified(block: object, good: BlockBundle) -> BlockBundle:
-    changed = dataclasses.replace(good, block=block)  # type: ignore[arg-type]
-    return dataclasses.replace(changed, certificate=make_certificate(changed.block))
-
-
-@pytest.mark.parametrize(
-    "how",
-    [
-        "block",
-        "signed block",
-        "certified block",
-        "batch",
-        "action",
-        "certificate",
-        "vote",
-        "other height",
-        "other parent",
-        "directory",
-    ],
-)
-async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(
-    chain: Chain, tmp_path: Path, how: str
-) -> None:
+async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(chain: Chain, tmp_path: Path) -> None:
     world = World(chain)
-    world.bundles = list(tampered(chain, how))
-    with pytest.raises(VerificationFailed) as caught:
-        await verify(world, tmp_path)
-    assert caught.value.height == 3
-    assert caught.value.cause_code
-    assert caught.value.as_dict()["height"] == 3
-    assert len(files(tmp_path)) == 2, "what is wrong is not kept"
+    for part, bundle in tampered_blocks(chain).items():
+        world.bundles[2] = bundle
+        with pytest.raises(VerificationFailed) as caught:
+            await verify(world, tmp_path / part)
+        assert caught.value.height == caught.value.as_dict()["height"] == 3, part
+        assert caught.value.cause_code, part
+        assert len(files(tmp_path / part)) == 2, part
 
 
 async def test_head_that_differs_from_the_replay_is_rejected(

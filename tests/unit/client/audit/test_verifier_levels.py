@@ -126,7 +126,6 @@ class TestWrongResults:
         events, _ = self.right(chain)
         wrong = dataclasses.replace(events[2], payload={**events[2].payload, "to": [0, 7]})  # type: ignore[dict-item]
         error = await self.failure(chain, event=wrong)
-        assert error.difference is not None
         assert error.difference.action_id == self.two_moves()[1].action_id
         assert (error.difference.what, error.difference.field, error.difference.position) == ("event", "payload", 1)
         assert error.difference.action_id in str(error)
@@ -136,7 +135,6 @@ class TestWrongResults:
     async def test_the_first_receipt_that_differs_names_its_action(self, chain: Chain) -> None:
         _, receipts = self.right(chain)
         error = await self.failure(chain, receipt=dataclasses.replace(receipts[0], ok=False, code="mailbox_full"))
-        assert error.difference is not None
         assert (error.difference.what, error.difference.field, error.difference.position) == ("receipt", "ok", 0)
         assert (error.difference.stated, error.difference.executed) == (False, True)
         assert error.place == "block.receipts_root" or error.place == "block.event_root"
@@ -146,7 +144,6 @@ class TestWrongResults:
     ) -> None:
         events, _ = self.right(chain)
         error = await self.failure(chain, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
-        assert error.difference is not None
         assert (error.difference.action_id, error.difference.position) == ("", -1)
         assert str(error) == text_snapshot
 

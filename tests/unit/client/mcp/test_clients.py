@@ -49,19 +49,14 @@ def free(state, action):
 """
 
 
-def world_with(tmp_path, rules):
-    (tmp_path / "odd.py").write_text(rules, encoding="utf-8")
-    return World([tmp_path / "odd.py"])
-
-
 def rule_for(kind):
     return f'from agentworld import on\n@on("{kind}")\ndef rule(state, action):\n    pass\n'
 
 
 @pytest.mark.slow
-async def test_tools_are_portable_and_accept_published_and_declared_field_names(tmp_path, text_snapshot):
+async def test_tools_are_portable_and_accept_published_and_declared_field_names(rule_file, text_snapshot):
     with ACCEPTS_MISTAKES.set(True):  # a deployed module may have the kind 3d.unusable
-        world = world_with(tmp_path, ODD_RULES)
+        world = World([rule_file("odd.py", ODD_RULES)])
     async with playing(world) as call:
         for tool in (await call.client.list_tools()).tools:
             assert_portable(tool.input_schema)
@@ -82,23 +77,18 @@ async def test_tools_are_portable_and_accept_published_and_declared_field_names(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("pattern", "kind"),
-    [
-        ("trade.*", "agent.leave"),
-        ("*", "agent.leave"),
-        ("trade.*", "object.delete"),
-    ],
+    ("pattern", "kind"), [("trade.*", "agent.leave"), ("*", "agent.leave"), ("trade.*", "object.delete")]
 )
-async def test_act_tool_accepts_only_its_advertised_kinds(tmp_path, pattern, kind, text_snapshot):
-    world = world_with(tmp_path, rule_for(pattern))
+async def test_act_tool_accepts_only_its_advertised_kinds(rule_file, pattern, kind, text_snapshot):
+    world = World([rule_file("odd.py", rule_for(pattern))])
     async with playing(world) as call:
         assert await call("act", kind=kind) == text_snapshot
     assert world.height == 1
 
 
 @pytest.mark.slow
-async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(tmp_path):
-    async with playing(world_with(tmp_path, rule_for("act"))) as call:
+async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(rule_file):
+    async with playing(World([rule_file("odd.py", rule_for("act"))])) as call:
         assert not (await call("act")).startswith("!")
 
 

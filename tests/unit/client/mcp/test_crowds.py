@@ -28,9 +28,8 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture
-def create_world(tmp_path):
-    (tmp_path / "commons.py").write_text(COMMONS + VIEW)
-    return lambda **options: World([tmp_path / "commons.py"], seed=1, **({"native": True} | options))
+def create_world(rule_file):
+    return lambda **options: World([rule_file("commons.py", COMMONS + VIEW)], seed=1, **({"native": True} | options))
 
 
 @asynccontextmanager
@@ -62,7 +61,7 @@ async def test_function_calls_per_agent_do_not_grow_with_the_crowd(create_world,
 
     async def count_calls(count):
         world, record = create_world(), tmp_path / str(count)
-        with cProfile.Profile() as profile:
+        with cProfile.Profile(subcalls=False) as profile:
             async with crowd(world, count, shared=shared, record=record, tools=["look", "*_say"]) as servers:
                 for name, server in servers.items():
                     await server.call_tool_as(name, "commons_say", {"text": "hello", "times": 3})

@@ -76,12 +76,8 @@ def see(lake, agent):
 
 
 @pytest.fixture
-def create_world(tmp_path):
-    def create(extra=""):
-        (tmp_path / "commons.py").write_text(COMMONS + extra)
-        return World([tmp_path / "commons.py"], native=True, strict=False)
-
-    return create
+def create_world(rule_file):
+    return lambda extra="": World([rule_file("commons.py", COMMONS + extra)], native=True, strict=False)
 
 
 @contextmanager
