@@ -7,9 +7,11 @@ import csv
 import dataclasses
 import io
 import json
+import re
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partialmethod
 from pathlib import Path
 from typing import Any
@@ -39,7 +41,7 @@ from tests.effort import few_of
 from tests.unit.client.scripted import ScriptedGateway, hang_up, refusal, scripted
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, next_epoch, revocation, signer
-from tests.unit.node.running import MemoryWorld
+from tests.unit.node.running import MemoryWorld, RunningNode
 
 SECONDS = 30
 
@@ -98,18 +100,23 @@ def material(tmp_path: Path) -> Material:
     return Material(folder, validators=("v0",), parameters=ALONE)
 
 
-@pytest.fixture
-def node(background: Background, material: Material, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+@contextmanager
+def default_gateway(
+    background: Background, material: Material, monkeypatch: pytest.MonkeyPatch, sandbox: Any = None
+) -> Iterator[RunningNode]:
     """Run a world with one validator, and make it the default gateway of the commands."""
     world = MemoryWorld(material)
-
-    async def start() -> Node:
-        return (await world.start())[0].node
-
-    running = background.do(start())
-    monkeypatch.setenv("AGENTWORLD_GATEWAY", f"http://127.0.0.1:{running.http_port}")
+    world.sandbox_of = lambda _name: sandbox
+    (running,) = background.do(world.start())
+    monkeypatch.setenv("AGENTWORLD_GATEWAY", running.url)
     yield running
     background.do(world.stop())
+
+
+@pytest.fixture
+def node(background: Background, material: Material, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+    with default_gateway(background, material, monkeypatch) as running:
+        yield running.node
 
 
 @pytest.fixture
@@ -129,15 +136,12 @@ def lines(result: Result) -> list[Any]:
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-class TestSubmit:
-    def test_actions_are_committed_and_shown(self, node: Node, ada: tuple[str, ...]) -> None:
-        result = invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "agent.move", '{"to": [3, 4]}')
-        assert result.exit_code == 0, result.output
-        assert result.stdout.count("committed") == 2
-        result = invoke("submit", *ada, "agent.move", '{"to": [5, 5]}', "--output", "json")
-        (receipt,) = lines(result)
-        assert (result.exit_code, receipt["status"], receipt["ok"]) == (0, "committed", True)
+def send_to_ada(bodies: Sequence[Any]) -> list[str]:
+    """Return the arguments of ``submit`` that send a message with each of these bodies."""
+    return [word for body in bodies for word in ("message.send", json.dumps({"to": "ada", "body": body}))]
 
+
+class TestSubmit:
     def test_actions_come_from_a_file_or_standard_input(self, node: Node, ada: tuple[str, ...], tmp_path: Path) -> None:
         rows = [
             {"kind": "agent.register", "payload": {"position": [0, 0]}},
@@ -152,13 +156,23 @@ class TestSubmit:
         assert invoke("submit", *ada, "--file", "-", text=more).exit_code == 0
         assert node.ledger.chain.tree.get(b"agent/ada") is not None
 
-    def test_refused_action_is_shown_and_exits_with_1(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_actions_are_shown_as_committed_or_as_refused_with_a_remedy(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
-        assert result.exit_code == FAILED
-        assert "unauthorized: the agent ada is not registered" in result.stdout
-        invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
+        assert (result.exit_code, "unauthorized: the agent ada is not registered" in result.stdout) == (FAILED, True)
+        result = invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "agent.move", '{"to": [3, 4]}')
+        assert (result.exit_code, result.stdout.count("committed")) == (0, 2), result.output
+        result = invoke("submit", *ada, "agent.move", '{"to": [5, 5]}', "--output", "json")
+        (receipt,) = lines(result)
+        assert (result.exit_code, receipt["status"], receipt["ok"]) == (0, "committed", True)
         result = invoke("submit", *ada, "message.send", '{"to": "nobody", "body": "hello"}', "-o", "json")
         assert (result.exit_code, lines(result)[0]["ok"]) == (FAILED, False)
+        for words, remedy in (
+            (("agent.mvoe", "{}"), "agent.move, object.create"),
+            (("agent.move", '{"too": 1}'), 'such as {"to": [3, 4]}'),
+            (("message.send", '{"to": "Bob", "body": 1}'), "lower-case letters"),
+        ):
+            result = invoke("submit", *ada, *words)
+            assert (result.exit_code, remedy in result.stdout) == (FAILED, True), result.stdout
 
     @pytest.mark.slow
     @pytest.mark.parametrize(
@@ -186,10 +200,9 @@ class TestSubmit:
         assert result.stderr == text_snapshot
         assert result.stdout == ""
 
-    @pytest.mark.slow
-    @pytest.mark.parametrize(
-        "text",
-        [
+    def test_invalid_line_in_a_file_is_reported_with_its_number(self, node: Node, ada: tuple[str, ...]) -> None:
+        good = '{"kind": "agent.register", "payload": {"position": [0, 0]}}\n'
+        for text in (
             "[]",
             "3",
             '{"payload": {}}',
@@ -197,24 +210,9 @@ class TestSubmit:
             '{"kind": "agent.move", "payload": [1]}',
             '{"kind": "agent.move", "paylod": {"to": [1, 1]}}',
             "{",
-        ],
-    )
-    def test_invalid_line_in_a_file_is_reported_with_its_number(
-        self, node: Node, ada: tuple[str, ...], text: str
-    ) -> None:
-        good = '{"kind": "agent.register", "payload": {"position": [0, 0]}}\n'
-        result = invoke("submit", *ada, "--file", "-", text=good + text)
-        assert (result.exit_code, "line 2" in result.stderr) == (FAILED, True)
-
-    def test_refusal_includes_a_remedy(self, node: Node, ada: tuple[str, ...]) -> None:
-        invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        for words, remedy in (
-            (("agent.mvoe", "{}"), "agent.move, object.create"),
-            (("agent.move", '{"too": 1}'), 'such as {"to": [3, 4]}'),
-            (("message.send", '{"to": "Bob", "body": 1}'), "lower-case letters"),
         ):
-            result = invoke("submit", *ada, *words)
-            assert (result.exit_code, remedy in result.stdout) == (FAILED, True), result.stdout
+            result = invoke("submit", *ada, "--file", "-", text=good + text)
+            assert (result.exit_code, "line 2" in result.stderr) == (FAILED, True), text
 
     @pytest.mark.slow
     def test_unknown_outcome_prints_a_nonce_that_makes_the_retry_idempotent(
@@ -256,10 +254,6 @@ class TestSubmit:
 
 
 class TestReadCommands:
-    def test_wrong_gateway_path_is_an_error_and_not_an_empty_world(self, node: Node) -> None:
-        result = invoke("module", "list", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
-        assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
-
     @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
     def test_status_reports_beats_and_actions_that_the_proposer_cannot_execute(
         self, node: Node, problem: str, monkeypatch: pytest.MonkeyPatch
@@ -303,14 +297,6 @@ class TestReadCommands:
         (rows,) = lines(invoke("keys", "list", "-o", "json"))
         assert [row["key_id"] for row in rows if row["state"] == "revoked"] == [statement.key_id]
 
-    def test_follow_starts_at_a_past_height(self, node: Node, ada: tuple[str, ...]) -> None:
-        invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
-        result = invoke("follow", "--from", 1, "--count", 2, "-o", "json")
-        assert result.exit_code == 0
-        assert [document["height"] for document in lines(result)] == [1, 2]
-        assert invoke("follow", "--from", 2, "--count", 1).stdout.startswith("2 ")
-
     def test_follow_starts_with_the_newest_block_and_describes_its_events(
         self, node: Node, ada: tuple[str, ...]
     ) -> None:
@@ -325,10 +311,6 @@ class TestReadCommands:
         result = invoke("follow", "--from", 1, "--count", 1, "--agent", "ada", "--kind", "agent.m*", "-o", "json")
         assert [event["kind"] for event in lines(result)[0]["events"]] == ["agent.moved"]
 
-    def test_follow_refuses_an_invalid_agent_id(self, node: Node) -> None:
-        result = invoke("follow", "--agent", "Ada", "--no-follow")
-        assert (result.exit_code, "--agent: is not an id (got 'Ada'); use" in result.stderr) == (1, True)
-
     def test_follow_stops_at_the_head_or_at_the_given_height(
         self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
     ) -> None:
@@ -337,12 +319,16 @@ class TestReadCommands:
             invoke("submit", *ada, *words)
         for words, heights in (
             (("--from", 1, "--no-follow"), [1, 2]),
+            (("--from", 1, "--count", 2), [1, 2]),
             (("--from", 1, "--to", 1), [1]),
             (("--from", 1, "--to", 9, "--no-follow", "--kind", "agent.moved"), [2]),
             (("--from", 3, "--no-follow"), []),
         ):
             result = invoke("follow", *words, "-o", "json")
             assert (result.exit_code, [document["height"] for document in lines(result)]) == (0, heights)
+        assert invoke("follow", "--from", 2, "--count", 1).stdout.startswith("2 ")
+        result = invoke("follow", "--agent", "Ada", "--no-follow")
+        assert (result.exit_code, "--agent: is not an id (got 'Ada'); use" in result.stderr) == (1, True)
         error = invoke("follow", "--from", 2, "--to", 1).stderr
         assert "(invalid_field) --to:" in error
         assert error == text_snapshot
@@ -371,50 +357,39 @@ class TestReadCommands:
     def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
         said = ["=1+1", "+49 170", "-x", "@x", "\t=1", "\r=1", "\n=1", "＝1", "b", "a\r\nb", -5, ["=1"]]
         invoke("submit", *ada, "agent.register", '{"position": [-3, 0]}')
-        for body in said:
-            invoke("submit", *ada, "message.send", json.dumps({"to": "ada", "body": body}))
+        invoke("submit", *ada, *send_to_ada(said))
         table = invoke("events", "message.sent").stdout_bytes.decode()
         rows = list(csv.DictReader(io.StringIO(table, newline="")))
         cells = ["'=1+1", "'+49 170", "'-x", "'@x", "'\t=1", r"'\x0d=1", "'\n=1", "'＝1", "b", "a\r\nb", "-5", '["=1"]']
         assert [row["body"] for row in rows] == cells
         assert [row["body"] for row in lines(invoke("events", "message.sent", "-o", "json"))] == said
 
-    @pytest.mark.parametrize(
-        ("character", "shown"),
-        [
-            ("\x07", r"\x07"),
-            ("\x1b", r"\x1b"),
-            ("\x9b", r"\x9b"),
-            ("\r", r"\x0d"),
-            ("\u202e", r"\u202e"),
-            ("\n", r"\n"),
-        ],
-    )
-    def test_control_characters_in_agent_text_are_escaped(
-        self, node: Node, ada: tuple[str, ...], character: str, shown: str
-    ) -> None:
-        text = f"a{character}]0;title"
+    def test_control_characters_in_agent_text_are_escaped(self, node: Node, ada: tuple[str, ...]) -> None:
+        escapes = {"\x07": r"\x07", "\x1b": r"\x1b", "\x9b": r"\x9b", "\r": r"\x0d", "\u202e": r"\u202e", "\n": r"\n"}
+        texts = [f"a{character}]0;title" for character in escapes]
+        lamp = json.dumps({"object_id": "lamp", "data": {text: text for text in texts}})
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        invoke("submit", *ada, "object.create", json.dumps({"object_id": "lamp", "data": {text: text}}))
-        invoke("submit", *ada, "message.send", json.dumps({"to": "ada", "body": text}))
-        assert f"ada wrote to ada: a{shown}]0;title  [action " in invoke("follow", "--from", 3, "--no-follow").stdout
+        invoke("submit", *ada, "object.create", lamp, *send_to_ada(texts))
+        followed = invoke("follow", "--from", 2, "--no-follow").stdout
+        assert re.findall(r"ada wrote to ada: a(.*)\]0;title  \[action ", followed) == [*escapes.values()]
         for words in (
             ("events",),
             ("inspect", "object", "lamp"),
-            ("inspect", "block", 3),
-            ("diff", 1, 3),
-            ("submit", *ada, text),
-            ("inspect", "object", text),
+            ("inspect", "block", node.ledger.height),
+            ("diff", 1, "HEAD"),
+            ("submit", *ada, "".join(texts)),
+            ("inspect", "object", "".join(texts)),
         ):
             result = invoke(*words)
-            assert character == "\n" or character not in result.stdout + result.stderr, words
-        (row,) = lines(invoke("events", "message.sent", "-o", "json"))
-        assert row["body"] == text
+            assert set(result.stdout + result.stderr) & escapes.keys() <= {"\n"}, words
+        assert [row["body"] for row in lines(invoke("events", "message.sent", "-o", "json"))] == texts
 
-    def test_gateway_address_needs_no_scheme(self, node: Node) -> None:
+    def test_gateway_address_needs_no_scheme_and_a_wrong_path_is_not_an_empty_world(self, node: Node) -> None:
         for words in (("module", "list"), ("inspect", "state", "meta")):
             result = invoke(*words, "--gateway", f"localhost:{node.http_port}")
             assert result.exit_code == 0, result.output
+        result = invoke("module", "list", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
+        assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
 
     def test_follow_reports_that_it_waits_for_a_future_height(
         self,
@@ -503,24 +478,15 @@ class TestVerify:
         assert result.exit_code == 0
         assert "0 read, 1 from the store" in result.stdout
 
-    def test_wrong_genesis_exits_with_4_and_reports_the_height(
-        self, node: Node, ada: tuple[str, ...], tmp_path: Path
-    ) -> None:
-        invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        result = invoke("verify", "--genesis-hash", "a" * 64)
-        assert (result.exit_code, "height 0" in result.stderr) == (NOT_VERIFIED, True)
-        result = invoke("verify", "--genesis-hash", "a" * 64, "-o", "json")
-        assert json.loads(result.stderr)["error"]["height"] == 0
-
-    def test_future_height_exits_with_3(self, node: Node) -> None:
-        assert invoke("verify", "--to", 7).exit_code == NO_ANSWER
-        assert invoke("verify", "--to", -1).exit_code == USAGE
-
-    def test_diff_of_equal_states_reports_no_change(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_diff_and_failed_verifications_have_their_exit_codes(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("diff", 1, 1)
         assert (result.exit_code, "nothing changed" in result.stdout) == (0, True)
         assert "nothing changed" not in invoke("diff", 0, 1).stdout
+        result = invoke("verify", "--genesis-hash", "a" * 64)
+        assert (result.exit_code, "height 0" in result.stderr) == (NOT_VERIFIED, True)
+        assert invoke("verify", "--to", 7).exit_code == NO_ANSWER
+        assert invoke("verify", "--to", -1).exit_code == USAGE
 
     def test_unusable_store_directory_is_named_in_the_error(self, node: Node, tmp_path: Path) -> None:
         (tmp_path / "file").touch()
@@ -546,11 +512,9 @@ class TestInspect:
         assert segment["height"] == 1
         assert lines(invoke("inspect", "state", "meta", "--height", 0, "-o", "json"))[0]["value"]["tick"] == 0
 
-    def test_missing_agent_block_or_receipt_exits_with_1(self, node: Node, ada: tuple[str, ...]) -> None:
         result = invoke("inspect", "agent", "nobody")
         assert (result.exit_code, "there is no agent nobody: " in result.stderr) == (FAILED, True)
-        assert invoke("inspect", "block", 7).exit_code == FAILED
-        assert invoke("inspect", "receipt", "a" * 64).exit_code == FAILED
+        assert invoke("inspect", "block", 7).exit_code == invoke("inspect", "receipt", "a" * 64).exit_code == FAILED
 
 
 class TestKeys:
@@ -755,19 +719,15 @@ class TestMain:
         assert invoke("module", "list").exit_code == INTERRUPTED
 
 
-class background_gateway:  # noqa: N801 - used like a function
-    """A context manager that runs a scripted gateway on the background event loop."""
-
-    def __init__(self, background: Background, *answers: Any, worlds: Sequence[bytes] = ()):
-        self._background = background
-        self._context = scripted(*answers, worlds=worlds)
-
-    def __enter__(self) -> ScriptedGateway:
-        gateway: ScriptedGateway = self._background.do(self._context.__aenter__())
-        return gateway
-
-    def __exit__(self, *_rest: object) -> None:
-        self._background.do(self._context.__aexit__(None, None, None))
+@contextmanager
+def background_gateway(background: Background, *answers: Any, **options: Any) -> Iterator[ScriptedGateway]:
+    """Run a scripted gateway on the background event loop."""
+    context = scripted(*answers, **options)
+    gateway = background.do(context.__aenter__())
+    try:
+        yield gateway
+    finally:
+        background.do(context.__aexit__(None, None, None))
 
 
 def test_genesis_hash_may_have_uppercase_letters_and_surrounding_whitespace() -> None:

@@ -86,6 +86,25 @@ def write_archive(path: Path, chain: Chain, sandbox: WasmSandbox | None = None) 
     return path
 
 
+@pytest.fixture(scope="module")
+def archives(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a directory with a world without modules, and with the recursion on a small and on a normal stack."""
+    folder = tmp_path_factory.mktemp("archives")
+    write_archive(folder / "world.tar", a_chain())
+    for name in ("small", "normal"):
+        with engine_stack(is_small=name == "small") as sandbox:
+            write_archive(folder / name, record(sandbox), sandbox)
+    return folder
+
+
+@pytest.fixture
+def archive(archives: Path, tmp_path: Path) -> Path:
+    """Return a copy of the world without modules, beside its note."""
+    for path in archives.glob("world.tar*"):
+        path.copy_into(tmp_path)
+    return tmp_path / "world.tar"
+
+
 def error_of(*words: object, exit_code: int) -> dict[str, Any]:
     result = invoke(*words, "-o", "json")
     assert result.exit_code == exit_code, result.output
@@ -119,8 +138,8 @@ class TestEngineOfAnArchive:
         ],
         ids=lambda note: ascii(note)[:40],
     )
-    def test_a_missing_unusable_or_foreign_note_is_ignored(self, tmp_path: Path, note: object) -> None:
-        archive, path = write_archive(tmp_path / "world.tar", a_chain()), tmp_path / "world.tar.engine"
+    def test_a_missing_unusable_or_foreign_note_is_ignored(self, archive: Path, note: object) -> None:
+        path = archive.with_name("world.tar.engine")
         if note is None:
             path.unlink()
         else:
@@ -128,8 +147,8 @@ class TestEngineOfAnArchive:
         assert document(invoke("verify", archive, "-o", "json"))["archive_engine"] == ""
 
     @pytest.mark.parametrize("obstacle", ["file", "directory", "long name", "old note"])
-    def test_an_export_succeeds_without_its_note_and_replaces_no_other_file(self, tmp_path, caplog, obstacle):
-        source = write_archive(tmp_path / "world.tar", a_chain())
+    def test_an_export_succeeds_without_its_note_and_replaces_no_other_file(self, archives, tmp_path, caplog, obstacle):
+        source = archives / "world.tar"
         archive = tmp_path / ("x" * 240 if obstacle == "long name" else "new.tar")
         note = archive_engine.engine_note_path(archive)
         if obstacle == "file":
@@ -183,12 +202,9 @@ class TestEngineStack:
         assert (failure.value.height, failure.value.reason) == (3, "verification_failed")
         assert failure.value.difference is not None
 
-    def test_compare_explains_its_verdict(self, tmp_path: Path) -> None:
-        for name in ("small", "normal"):
-            with engine_stack(is_small=name == "small") as sandbox:
-                write_archive(tmp_path / name, record(sandbox), sandbox)
+    def test_compare_explains_its_verdict(self, archives: Path) -> None:
         with engine_stack(is_small=False):
-            result = invoke("compare", tmp_path / "small", "--source", tmp_path / "normal", "--replay")
+            result = invoke("compare", archives / "small", "--source", archives / "normal", "--replay")
         assert (result.exit_code, "engine's stack" in " ".join(result.stdout.split())) == (NOT_VERIFIED, True)
 
     @pytest.mark.parametrize("side", ["replay", "block"])
@@ -209,15 +225,14 @@ class TestEngineStack:
 class TestOwnFaults:
     @pytest.mark.parametrize("fault", [SandboxFault("wasmtime has failed"), MemoryError(), RecursionError()], ids=repr)
     @pytest.mark.parametrize("name", ["verify", "export", "import", "compare"])
-    def test_a_failed_replay_blames_this_machine(self, tmp_path: Path, name: str, fault: Exception) -> None:
+    def test_a_failed_replay_blames_this_machine(
+        self, archives: Path, tmp_path: Path, name: str, fault: Exception
+    ) -> None:
         def fail(_call: object) -> None:
             raise type(fault)(*fault.args)
 
-        one, other, new = tmp_path / "one.tar", tmp_path / "other.tar", tmp_path / "new"
-        with engine_stack(is_small=True) as sandbox:
-            write_archive(other, record(sandbox), sandbox)
+        one, other, new = archives / "normal", archives / "small", tmp_path / "new"
         with engine_stack(is_small=False) as sandbox:
-            write_archive(one, record(sandbox), sandbox)
             sandbox.call = fail
             words = {
                 "verify": (one, "--replay"),
@@ -232,14 +247,13 @@ class TestOwnFaults:
     @pytest.mark.parametrize("is_wrapped", [False, True])
     @pytest.mark.parametrize("fault", [RecursionError, MemoryError])
     def test_the_decoder_does_not_call_data_malformed_for_its_own_fault(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: type[Exception], is_wrapped: bool
+        self, archive: Path, monkeypatch: pytest.MonkeyPatch, fault: type[Exception], is_wrapped: bool
     ) -> None:
         def fail(*_: object, **__: object) -> None:
             if is_wrapped:
                 raise cbor2.CBORDecodeError("error decoding array") from fault()
             raise fault
 
-        archive = write_archive(tmp_path / "world.tar", a_chain())
         monkeypatch.setattr(cbor2, "loads", fail)
         with pytest.raises(fault):
             codec.decode_value(b"\x81\x01")
@@ -247,9 +261,8 @@ class TestOwnFaults:
 
     @pytest.mark.parametrize("entry", [b"genesis.cbor", b"blocks/000000000004/", b"snapshot/chunk"])
     def test_a_read_error_is_not_a_damaged_archive(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entry: bytes
+        self, archive: Path, monkeypatch: pytest.MonkeyPatch, entry: bytes
     ) -> None:
-        archive = write_archive(tmp_path / "world.tar", a_chain())
         bad_sector = archive.read_bytes().index(entry) + 512
 
         class FailingFile(io.FileIO):
@@ -268,11 +281,9 @@ class TestOwnFaults:
         assert (error["field"], "this machine" in error["message"]) == ("archive", True)
 
     def test_an_export_to_a_full_disk_leaves_no_file(
-        self,
-        tmp_path: Path,
-        monkeypatch: pytest.MonkeyPatch,
+        self, archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        archive, replace = write_archive(tmp_path / "world.tar", a_chain()), Path.replace
+        replace = Path.replace
 
         def replace_or_fail(path: Path, target: Path) -> None:
             if target.name == "new.tar":

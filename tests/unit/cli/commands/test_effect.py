@@ -21,10 +21,10 @@ from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.world.modules.state_records import params_hash_of
 from agentworld_node.node import Node
 from tests.unit.cli.commands.test_proposal import approve_and_apply, done, gov
-from tests.unit.cli.test_cli import Background, ada, background, invoke, material
+from tests.unit.cli.test_cli import Background, ada, background, default_gateway, invoke, material
 from tests.unit.core.world.modules.governed import FakeSandbox, manifest
 from tests.unit.node.material import WORLD, Material, signer
-from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.unit.node.running import RunningNode
 
 __all__ = ["ada", "background", "effect", "gov", "material", "proposal"]
 
@@ -46,20 +46,12 @@ def courier(given: dict[str, Any]) -> Any:
 
 @pytest.fixture
 def running(background: Background, material: Material, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNode]:
-    world = MemoryWorld(material)
     sandbox = FakeSandbox()
     sandbox.add(CODE, courier)
-    world.sandbox_of = lambda _name: sandbox
     # `module publish` checks the code with this sandbox.
     monkeypatch.setattr("agentworld_sandbox.WasmSandbox.with_user_cache", lambda: sandbox)
-
-    async def start() -> RunningNode:
-        return (await world.start())[0]
-
-    found = background.do(start())
-    monkeypatch.setenv("AGENTWORLD_GATEWAY", f"http://127.0.0.1:{found.node.http_port}")
-    yield found
-    background.do(world.stop())
+    with default_gateway(background, material, monkeypatch, sandbox) as started:
+        yield started
 
 
 @pytest.fixture
@@ -119,33 +111,26 @@ def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
 
 
 @pytest.mark.slow
-def test_effect_can_be_settled_as_failed(node: Node, gov: tuple[str, str], text_snapshot: SnapshotAssertion) -> None:
-    told = invoke("effect", "settle", 1, '{"status": "failed", "result": null}', *gov)
-    assert told.stdout.replace(f"height {node.ledger.height}", "height <height>") == text_snapshot
-    assert b"letter failed None None" in memory(node)
-
-
-@pytest.mark.slow
-def test_invalid_receipt_is_refused(node: Node, worker: tuple[str, str]) -> None:
-    for receipt, says in (
-        ("{", "RECEIPT"),
-        ("[]", "RECEIPT"),
-        ('{"status": "done"}', "RECEIPT"),
-        ('{"status": "done", "result": 1, "more": 1}', "RECEIPT"),
-        ('{"status": "done", "result": 1, "cost_cents": -1}', "RECEIPT.cost_cents"),
-        ('{"status": "maybe", "result": 1}', "receipt.status"),
-        ('{"status": "done", "result": 1.5}', "result is a float"),
+def test_invalid_or_unauthorized_receipt_is_refused_and_a_failure_settles_the_effect(
+    node: Node, gov: tuple[str, str], worker: tuple[str, str], ada: tuple[str, ...], text_snapshot: SnapshotAssertion
+) -> None:
+    for receipt, key, says in (
+        ("{", worker, "RECEIPT"),
+        ("[]", worker, "RECEIPT"),
+        ('{"status": "done"}', worker, "RECEIPT"),
+        ('{"status": "done", "result": 1, "more": 1}', worker, "RECEIPT"),
+        ('{"status": "done", "result": 1, "cost_cents": -1}', worker, "RECEIPT.cost_cents"),
+        ('{"status": "maybe", "result": 1}', worker, "receipt.status"),
+        ('{"status": "done", "result": 1.5}', worker, "result is a float"),
+        ('{"status": "done", "result": 1}', ada[:2], "unauthorized"),
     ):
-        result = invoke("effect", "settle", 1, receipt, *worker)
+        result = invoke("effect", "settle", 1, receipt, *key)
         assert (result.exit_code, says in result.stderr) == (FAILED, True), (receipt, result.output)
     assert memory(node) == b""
 
-
-@pytest.mark.slow
-def test_receipt_from_an_unauthorized_key_is_refused(node: Node, ada: tuple[str, ...]) -> None:
-    result = invoke("effect", "settle", 1, '{"status": "done", "result": 1}', *ada[:2])
-    assert (result.exit_code, "unauthorized" in result.stderr) == (FAILED, True), result.output
-    assert memory(node) == b""
+    told = invoke("effect", "settle", 1, '{"status": "failed", "result": null}', *gov)
+    assert told.stdout.replace(f"height {node.ledger.height}", "height <height>") == text_snapshot
+    assert b"letter failed None None" in memory(node)
 
 
 @pytest.mark.slow

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
 from agentworld.world import World
-from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
+from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED
 from agentworld_cli.commands import fork
 from agentworld_client.keys import generate
 from agentworld_core.codec import decode
@@ -23,6 +23,7 @@ from agentworld_core.planning.topology import world_parameters
 from agentworld_supervisor.manifests import read_manifests
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir
+from tests.unit.cli.test_cli import invoke
 
 COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "counter.wasm"
 RULES = """from agentworld import on, start
@@ -33,8 +34,15 @@ def fish(lake, action):
 """
 
 
-def invoke(*words: object) -> Result:
-    return CliRunner().invoke(app, [str(word) for word in words])
+def fork_of(world: World, folder: Path, *options: object) -> Result:
+    """Export an in-process world, and fork it into the directory ``test`` below ``folder``."""
+    world.export(folder / "run.tar")
+    return invoke("fork", "--as", "test", "--source", folder / "run.tar", "--data", folder / "test", *options)
+
+
+def first_state(world_dir: Path) -> FirstState:
+    (file,) = (world_dir / "origin").glob("*.state")
+    return decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
 
 
 @pytest.fixture(scope="module")
@@ -52,24 +60,13 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: Path) -> None:
     folder = tmp_path / "test"
     (tmp_path / "lake.py").write_text(RULES)
-    words = [
-        "--height",
-        2,
-        "--source",
-        archive,
-        "--data",
-        folder,
-        "--module",
-        tmp_path / "lake.py",
-        "--module",
-        COUNTER,
-    ]
+    modules = ("--module", tmp_path / "lake.py", "--module", COUNTER)
+    words = ("--height", 2, "--source", archive, "--data", folder, *modules)
     result = invoke("fork", "--as", "test", *words, "-o", "json")
     assert result.exit_code == 0, result.output
     found: dict[str, Any] = json.loads(result.stdout)
     assert (found["origin"]["world_id"], found["origin"]["height"], found["modules"]) == ("aurora", 2, ["lake 1.0.0"])
-    (state,) = (folder / "origin").glob("*.state")
-    first = decode(FirstState, state.read_bytes(), limit=GENESIS_LIMIT)
+    first = first_state(folder)
     assert (first.height, first.genesis_hash) == (2, found["origin"]["genesis_hash"])
     (world, _) = WorldDir(folder).manifests()
     assert (world["metadata"]["name"], world["spec"]["genesis"]["beat"]) == ("test", "0s")
@@ -107,13 +104,18 @@ def test_failed_fork_leaves_no_files(
     assert not [*tmp_path.iterdir()]
 
 
-def test_fork_can_replace_the_seed_and_the_fuel_limit(archive: Path, tmp_path: Path) -> None:
+def test_fork_can_replace_the_seed_and_the_fuel_limit_and_a_reset_keeps_its_origin(
+    archive: Path, tmp_path: Path
+) -> None:
     words = ["fork", "--as", "test", "--source", archive, "--data", tmp_path / "test"]
     assert "--seed: must have 1 to 256 characters" in invoke(*words, "--seed", "").stderr
     assert invoke(*words, "--seed", 8, "--fuel-limit", 10**9).exit_code == 0
     world = read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource
     parameters = world_parameters(world)
     assert (parameters.random_seed, parameters.fuel_limit) == ("8", 10**9)
+    result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
+    assert json.loads(result.stdout)["left"] == []
+    assert (tmp_path / "test" / "origin" / "aurora-3.state").exists()
 
 
 @pytest.mark.parametrize(
@@ -125,8 +127,7 @@ def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
 ) -> None:
     world = World(fuel_limit=fuel_limit)
     world.agent("ada")
-    world.export(tmp_path / "run.tar")
-    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test", *options)
+    result = fork_of(world, tmp_path, *options)
     parameters = world_parameters(read_manifests([tmp_path / "test" / "world.yaml"]).manifests[0].resource)
     assert (parameters.fuel_limit or fuel_limit, parameters.max_state_bytes) == (expected, 128 * 2**20)
     assert ("--fuel-limit" in result.stdout) == (expected == 10**7)
@@ -149,11 +150,9 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
             await di.rekey()
 
     asyncio.run(play())
-    world.export(tmp_path / "run.tar")
-    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test")
-    (file,) = (tmp_path / "test" / "origin").glob("*.state")
+    result = fork_of(world, tmp_path)
     before = agent_keys_of(world._chain.state.tree)
-    after = agent_keys_of(import_fork_state(decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)))
+    after = agent_keys_of(import_fork_state(first_state(tmp_path / "test")))
     assert [agent for agent, key in before.items() if after[agent] == key] == ["cy"]
     assert "3 discarded" in result.stdout
 
@@ -171,10 +170,8 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
 def test_a_fork_has_no_key_that_an_earlier_world_has_derived(archive: Path, tmp_path: Path, create: Any) -> None:
     world = create(archive)
     world.agents(["ada", "bob"])
-    world.export(tmp_path / "run.tar")
-    invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test")
-    (file,) = (tmp_path / "test" / "origin").glob("*.state")
-    after = agent_keys_of(import_fork_state(decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)))
+    fork_of(world, tmp_path)
+    after = agent_keys_of(import_fork_state(first_state(tmp_path / "test")))
     assert after.keys() == {"ada", "bob"}
     assert set(after.values()).isdisjoint(agent_keys_of(world._chain.state.tree).values())
 
@@ -187,18 +184,9 @@ def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: P
             await ada.register()
 
     asyncio.run(play())
-    world.export(tmp_path / "run.tar")
-    result = invoke("fork", "--as", "test", "--source", tmp_path / "run.tar", "--data", tmp_path / "test", "-o", "json")
-    (file,) = (tmp_path / "test" / "origin").glob("*.state")
-    first = decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
+    result = fork_of(world, tmp_path, "-o", "json")
+    first = first_state(tmp_path / "test")
     assert first.state_root == json.loads(result.stdout)["origin"]["state_root"] == world.state_root
-
-
-def test_reset_of_a_fork_keeps_its_origin_state(archive: Path, tmp_path: Path) -> None:
-    assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
-    result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
-    assert json.loads(result.stdout)["left"] == []
-    assert (tmp_path / "test" / "origin" / "aurora-3.state").exists()
 
 
 @pytest.mark.slow

@@ -61,15 +61,18 @@ def day(tmp_path_factory):
     return world, folder
 
 
+REBUILT_STATES = {}
+
+
 @pytest.fixture
 def states_rebuilt_once(monkeypatch):
     """Rebuild the state of each copy only once. Each question has a new reader, which would verify the blocks again."""
-    chains = {}
 
     async def rebuild_once(source, genesis, height):
-        if (source, height) not in chains:
-            chains[source, height] = await chain_at(source, genesis, height)
-        return chains[source, height]
+        copy = type(source), height
+        if copy not in REBUILT_STATES:
+            REBUILT_STATES[copy] = await chain_at(source, genesis, height)
+        return REBUILT_STATES[copy]
 
     monkeypatch.setattr("agentworld_client.history_reader.chain_at", rebuild_once)
 
@@ -192,6 +195,7 @@ def test_half_a_day_is_not_returned_as_the_whole(day):
     ],
     ids=lambda value: next(iter(value.values())) if isinstance(value, dict) else "",
 )
+@pytest.mark.usefixtures("states_rebuilt_once")
 def test_python_and_the_commands_explain_a_name_alike(day, caplog, question, message):
     archive, ((option, name),) = day[1] / "night.tar", question.items()
     list(read_history(archive, **question))

@@ -38,7 +38,7 @@ def test_check_prints_the_hash_size_and_entry_points() -> None:
         "entry": "reduce",
         "batch_entry": "reduce_batch",
     }
-    assert manifest["wasm_hash"] in invoke("check", EXAMPLE / "counter.wasm").stdout
+    assert content_id((EXAMPLE / "counter.wasm").read_bytes()) in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
 def test_check_reports_an_invalid_module(tmp_path: Path) -> None:
@@ -233,10 +233,6 @@ def test_values_round_trip_through_their_json_form(value: Any) -> None:
 def test_integer_above_64_bits_is_refused() -> None:
     with pytest.raises(InvalidField):
         json_values.parse(str(2**64), field="x")
-
-
-def test_check_prints_the_content_hash_of_the_file() -> None:
-    assert content_id((EXAMPLE / "counter.wasm").read_bytes()) in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
 @pytest.mark.slow

@@ -36,6 +36,18 @@ def active_versions() -> dict[str, str]:
     return {module["module_id"]: module["version"] for module in done("module", "list")["modules"]}
 
 
+def save_in_dev(gateway: str, file: Path, *, output: Output = Output.json, prune: bool = False) -> None:
+    """Process one save of a file as ``agentworld dev`` does."""
+
+    async def run() -> None:
+        async with open_session(f"http://{gateway}", output) as session, asyncio.timeout(300):
+            source = WatchedFile(file, None)
+            while not source.was_tried:
+                await session.reload_saved_files([source], prune=prune)
+
+    asyncio.run(run())
+
+
 def test_a_rule_for_an_unknown_event_is_not_published(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
     script = tmp_path / "lake.py"
     script.write_text('from agentworld import on_event\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n')
@@ -91,16 +103,8 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
     here: str, ada: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run_dev(file: Path, *, prune: bool = False) -> list[dict[str, Any]]:
-        """Process one save of a file as ``agentworld dev`` does, and return the JSON output."""
-
-        async def run() -> None:
-            async with open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
-                sources = [WatchedFile(file, None)]
-                while not sources[0].was_tried:
-                    await workshop.reload_saved_files(sources, prune=prune)
-
         capsys.readouterr()
-        asyncio.run(run())
+        save_in_dev(here, file, prune=prune)
         return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
 
     lake, pond = tmp_path / "lake.py", tmp_path / "pond.py"
@@ -130,14 +134,7 @@ def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str
         'start({"stock": 9})\n@on("lake.fish")\ndef fish(state, action):\n    print("hi")\n    state["stock"] -= 1\n'
     )
     lake.write_text(f"from agentworld import on, start\n{rules}")
-
-    async def deploy() -> None:
-        async with open_session(f"http://{here}", Output.table) as workshop:
-            source = WatchedFile(lake, None)
-            while not source.was_tried:
-                await workshop.reload_saved_files([source], prune=False)
-
-    asyncio.run(deploy())
+    save_in_dev(here, lake, output=Output.table)
     assert "lake 1.0.0 is active" in capsys.readouterr().out
     assert json.loads(invoke("inspect", "state", "lake", "-o", "json").stdout)["state"] == {"stock": 9}
     assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
@@ -155,13 +152,6 @@ def test_publish_and_dev_keep_the_parameters_of_the_active_module(node, gov, her
     approve_and_apply(answer["proposal"], gov)
     assert "TAX=20" in answer["warnings"][0]["message"]
     assert done("submit", "--agent", "bob", "lake.tax")["results"] == {"lake": 21}
-
-    async def deploy():
-        async with open_session(f"http://{here}", Output.json) as workshop, asyncio.timeout(300):
-            source = WatchedFile(lake, None)
-            while not source.was_tried:
-                await workshop.reload_saved_files([source], prune=False)
-
     lake.write_text(f"{rules} + 2")
-    asyncio.run(deploy())
+    save_in_dev(here, lake)
     assert done("submit", "--agent", "bob", "lake.tax")["results"] == {"lake": 22}

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
-from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
+from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE
 from agentworld_core.codec import encode
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_hash
@@ -20,14 +20,11 @@ from agentworld_node.ledger.blocks import GENESIS, put_bundle
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BlobCorrupt
 from agentworld_node.storage.world_file import WorldFile
+from tests.unit.cli.test_cli import invoke
 from tests.unit.client.chain_source import a_chain, forged
 from tests.unit.core.ledger.chains import Chain, with_fields
 from tests.unit.core.world.agents import action
 from tests.unit.node.storage.damage import flip_blob
-
-
-def invoke(*words: object) -> Result:
-    return CliRunner().invoke(app, [str(word) for word in words])
 
 
 def fill(folder: Path, chain: Chain) -> Path:
@@ -106,6 +103,7 @@ class TestVerify:
         assert result.exit_code == NOT_VERIFIED
         error = json.loads(result.stderr)["error"]
         assert (error["height"], error["place"]) == (0, "genesis")
+        assert invoke("inspect", "block", 1, "--source", data, "--genesis-hash", "b" * 64).exit_code == NOT_VERIFIED
 
     def test_tampered_block_exits_with_4_and_reports_height_and_field(self, tmp_path: Path, chain: Chain) -> None:
         folder = write_data_dir(tmp_path, chain, [*chain.bundles[:4], with_fields(chain.bundles[4], "block", tick=9)])
@@ -188,10 +186,6 @@ class TestInspect:
         assert (result.exit_code, result.stdout) == (FAILED, "")
         assert result.stderr.startswith("error ")
         assert "Traceback" not in result.stderr
-
-    def test_wrong_genesis_exits_with_4(self, data: Path) -> None:
-        result = invoke("inspect", "block", 1, "--source", data, "--genesis-hash", "b" * 64)
-        assert result.exit_code == NOT_VERIFIED
 
 
 class TestDiff:

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld.modules import engine
 from agentworld_cli import local_worlds
 from agentworld_cli.app import FAILED
 from agentworld_cli.commands import proposal
@@ -25,11 +26,9 @@ from agentworld_core.world.modules.capacity import state_limit
 from agentworld_core.world.modules.fuel import fuel_limit_of
 from agentworld_node.ledger.state_view import StateView
 from agentworld_node.node import Node
-from agentworld_sandbox import WasmSandbox
 from agentworld_supervisor import module_files
-from tests.unit.cli.test_cli import Background, ada, background, invoke, lines, material
+from tests.unit.cli.test_cli import Background, ada, background, default_gateway, invoke, lines, material
 from tests.unit.node.material import Material, signer
-from tests.unit.node.running import MemoryWorld
 from tests.waiting import eventually
 
 __all__ = ["ada", "background", "material", "proposal"]  # imported for the fixtures and to register commands
@@ -40,18 +39,9 @@ MANIFEST = EXAMPLES / "counter/manifest.json"
 
 
 @pytest.fixture
-def node(background: Background, material: Material, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    world = MemoryWorld(material)
-    sandbox = WasmSandbox(tmp_path / "native")
-    world.sandbox_of = lambda _name: sandbox
-
-    async def start() -> Node:
-        return (await world.start())[0].node
-
-    running = background.do(start())
-    monkeypatch.setenv("AGENTWORLD_GATEWAY", f"http://127.0.0.1:{running.http_port}")
-    yield running
-    background.do(world.stop())
+def node(background: Background, material: Material, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+    with default_gateway(background, material, monkeypatch, engine()) as running:
+        yield running.node
 
 
 @pytest.fixture
@@ -192,11 +182,6 @@ def test_the_limits_are_changed_by_proposals(node: Node, gov: tuple[str, str]) -
     assert fuel_limit_of(node.ledger.chain.tree) == 20_000_000
 
 
-def test_key_is_required_without_a_local_world(node: Node) -> None:
-    result = invoke("proposal", "create", MANIFEST)
-    assert (result.exit_code, "--key: is required" in result.stderr) == (FAILED, True), result.output
-
-
 @pytest.mark.slow
 def test_module_list_reports_failed_calls(
     node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path, text_snapshot: SnapshotAssertion
@@ -241,32 +226,20 @@ def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
     assert (shown["state"], shown["reason"]) == ("rejected", "wrong manifest")
 
 
-@pytest.mark.parametrize(
-    ("change", "says"),
-    [
-        ({"wasm_hash": "0" * 64}, "wasm_hash"),
-        ({"kind": "actor"}, "manifest.kind"),
-        ({"limits": {"max_gas": -1}}, "manifest.limits.max_gas"),
-        ({"module_id": "Counter"}, "manifest.module_id"),
-    ],
-)
-def test_invalid_manifest_is_refused_before_anything_is_sent(
-    node: Node, gov: tuple[str, str], tmp_path: Path, change: dict[str, Any], says: str
-) -> None:
-    (tmp_path / "wrong.json").write_text(json.dumps({**json.loads(MANIFEST.read_text()), **change}))
-    result = invoke("module", "publish", COUNTER, "--manifest", tmp_path / "wrong.json", *gov)
-    assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
-    assert node.ledger.height == 0
-
-
-def test_file_that_is_not_webassembly_is_refused_before_anything_is_sent(
+def test_invalid_manifest_or_code_is_refused_before_anything_is_sent(
     node: Node, gov: tuple[str, str], tmp_path: Path
 ) -> None:
     (tmp_path / "counter.c").write_text("int reduce;")
-    manifest = {**json.loads(MANIFEST.read_text()), "wasm_hash": content_id(b"int reduce;")}
-    (tmp_path / "manifest.json").write_text(json.dumps(manifest))
-    result = invoke("module", "publish", tmp_path / "counter.c", "--manifest", tmp_path / "manifest.json", *gov)
-    assert (result.exit_code, "WebAssembly" in result.stderr) == (FAILED, True), result.output
+    for code, change, says in (
+        (COUNTER, {"wasm_hash": "0" * 64}, "wasm_hash"),
+        (COUNTER, {"kind": "actor"}, "manifest.kind"),
+        (COUNTER, {"limits": {"max_gas": -1}}, "manifest.limits.max_gas"),
+        (COUNTER, {"module_id": "Counter"}, "manifest.module_id"),
+        (tmp_path / "counter.c", {"wasm_hash": content_id(b"int reduce;")}, "WebAssembly"),
+    ):
+        (tmp_path / "wrong.json").write_text(json.dumps({**json.loads(MANIFEST.read_text()), **change}))
+        result = invoke("module", "publish", code, "--manifest", tmp_path / "wrong.json", *gov)
+        assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
     assert node.ledger.height == 0
 
 
@@ -312,11 +285,14 @@ def test_non_governance_key_is_refused_before_anything_is_sent(
     assert node.ledger.height == 0
 
 
-@pytest.mark.parametrize("words", [("module", "show", "nothing"), ("proposal", "show", "3")])
-def test_unknown_module_or_proposal_is_not_found(node: Node, words: tuple[str, ...]) -> None:
-    result = invoke(*words)
-    assert result.exit_code == FAILED
-    assert "not_found" in result.stderr
+def test_unknown_module_or_proposal_and_missing_key_are_reported(node: Node) -> None:
+    for words, says in (
+        (("module", "show", "nothing"), "not_found"),
+        (("proposal", "show", "3"), "not_found"),
+        (("proposal", "create", MANIFEST), "--key: is required"),
+    ):
+        result = invoke(*words)
+        assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import shlex
 import pytest
 
 from agentworld.world import World
-from tests.unit.cli.commands.test_fork import invoke
+from tests.unit.cli.test_cli import invoke
 
 
 @pytest.mark.slow
