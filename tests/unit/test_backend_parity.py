@@ -11,7 +11,7 @@ from agentworld_client.nodes.status import AlertsState
 from agentworld_core.consensus.status import ProgressVerdict
 from tests.effort import few_of
 from tests.unit.operator.harness import running
-from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, resource
+from tests.unit.supervisor.fakes import FakeProcess, resource, settled_machine
 
 SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}
 DEAD = AlertsState(accepted=2, dead=2)
@@ -36,8 +36,7 @@ async def test_supervisor_and_operator_report_the_same_conditions(
 ) -> None:
     monkeypatch.setattr(FakeProcess, "started_recently", False)
     happens, kind, reason = SITUATIONS[name]
-    machine = OneMachine(tmp_path, declared(resource("World", "aurora", validators={"replicas": 4}, **SPEC)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, resource("World", "aurora", validators={"replicas": 4}, **SPEC))
     cluster = await running(4, **SPEC)
     machine.chain.silent.update(happens.get("silent", ()))
     cluster.nodes.unreachable += happens.get("silent", ())

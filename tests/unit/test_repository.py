@@ -46,8 +46,8 @@ def tracked_files() -> list[Path]:
 
 def python_files(*folders: str) -> list[Path]:
     """Return the repository's Python files under these directories."""
-    roots = [ROOT / folder for folder in folders]
-    return [p for p in tracked_files() if p.suffix == ".py" and any(p.is_relative_to(root) for root in roots)]
+    roots = tuple(f"{ROOT}/{folder}/" for folder in folders)
+    return [path for path in tracked_files() if path.suffix == ".py" and path.as_posix().startswith(roots)]
 
 
 def place(path: Path, line: int) -> str:
@@ -151,11 +151,13 @@ def test_operator_directory_is_not_a_package() -> None:
 
 
 def test_tests_do_not_sleep_in_real_time() -> None:
+    with_virtual_time = (f"{ROOT}/tests/unit/", f"{ROOT}/tests/simulation/")
     sleeping = [
         place(path, line)
-        for path, nodes in parsed("tests", containing=r"sleep\(\s*[\d.]*[1-9]")
-        if not any(path.is_relative_to(ROOT / "tests" / name) for name in ("unit", "simulation"))  # virtual time
-        for line in sleeps(nodes)
+        for path in python_files("tests")
+        if not path.as_posix().startswith(with_virtual_time)
+        and re.search(r"sleep\(\s*[\d.]*[1-9]", path.read_text(encoding="utf-8"))
+        for line in sleeps(nodes_of(path))
     ]
     assert not sleeping, "wait on a condition with a deadline (tests/unit has virtual time)\n" + "\n".join(sleeping)
 
@@ -182,7 +184,10 @@ def test_no_file_has_a_marker_for_unfinished_work() -> None:
     for path in tracked_files():
         if path.name == "go.sum" or b"\0" in (content := path.read_bytes())[:8192]:
             continue
-        for number, line in enumerate(content.decode("utf-8").splitlines(), start=1):
+        text = content.decode("utf-8")
+        if not any(part in text for part in ("ODO", "IXME", "XX", "NotImplemented")):  # far faster than the pattern
+            continue
+        for number, line in enumerate(text.splitlines(), start=1):
             # The rules' Counter raises that error because CPython's does.
             if UNFINISHED.search(line) and "Counter.fromkeys() is undefined" not in line:
                 found.append(f"{place(path, number)} {line.strip()[:100]}")
@@ -257,6 +262,7 @@ def outside_code(markdown: str) -> str:
     return re.sub(r"^```.*?^```", "", markdown, flags=re.MULTILINE | re.DOTALL)
 
 
+@functools.cache
 def headings(page: str) -> set[str]:
     """Return the anchors of a Markdown page's headings."""
     texts = re.findall(r"^#+ (.+)$", page, flags=re.MULTILINE)

@@ -17,7 +17,7 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_supervisor.supervisor import Supervisor
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import with_card
-from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, world
+from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, settled_machine, world
 
 FIVE_MINUTES_MS = 300_000
 HEALTHY = ("False", "AsExpected")
@@ -186,6 +186,8 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
 @pytest.mark.slow
 async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     harness = await running(4)
+    # A new pod counts as restarting, even if it is created after the operator has read the time for its reconcile.
+    harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     began_ms = harness.now_ms
     while condition(harness, "Progressing") != HEALTHY or harness.now_ms == began_ms:
@@ -200,8 +202,7 @@ async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FakeProcess, "started_recently", False)
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.chain.behind.add("aurora-4")
     machine.edit(world(5))
     await machine.passes(3)
@@ -232,18 +233,6 @@ async def test_refused_weight_change_is_reported_as_change_refused() -> None:
 
 
 # A planned restart is not a fault
-
-
-@pytest.mark.slow
-async def test_pod_created_during_the_reconcile_counts_as_restarting() -> None:
-    """The pod's creation timestamp is later than the time that the operator read at the start of the reconcile."""
-    harness = await running(4)
-    harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
-    harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    for _ in range(20):
-        await harness.once()
-        assert condition(harness, "Degraded") == HEALTHY
-    assert condition(harness, "Progressing") == HEALTHY
 
 
 async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> None:

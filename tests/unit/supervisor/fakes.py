@@ -288,3 +288,10 @@ class OneMachine:
             if len(seen) > 1 and seen[-1].settled and seen[-2].settled:
                 return seen[-1]
         raise AssertionError(f"not settled after {limit} passes: {seen[-1]}")
+
+
+async def settled_machine(folder: Path, *manifests: dict[str, Any]) -> OneMachine:
+    """Return a supervisor whose world has converged on these manifests."""
+    machine = OneMachine(folder, declared(*manifests))
+    await machine.settle()
+    return machine

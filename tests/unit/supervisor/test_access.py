@@ -17,7 +17,7 @@ from agentworld_supervisor.files import write_file
 from agentworld_supervisor.manifests import parse_documents
 from agentworld_util.clock import unix_ms
 from tests.authority import Authority
-from tests.unit.supervisor.fakes import OneMachine, declared, world
+from tests.unit.supervisor.fakes import OneMachine, declared, settled_machine, world
 
 pytestmark = pytest.mark.slow
 
@@ -139,8 +139,7 @@ async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_not
 
 
 async def test_deleted_access_files_are_recreated_with_the_key_that_the_nodes_have(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(with_tokens()))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, with_tokens())
     endpoint, policy = machine.fleet.gateway_endpoint(), policy_of(machine)
     shutil.rmtree(tmp_path / "access")
     (tmp_path / "nodes" / "aurora-gateway-0" / "internal.json").write_text("damaged")

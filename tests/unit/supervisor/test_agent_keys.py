@@ -27,7 +27,7 @@ from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.supervisor.fakes import OneMachine, declared, world
-from tests.unit.supervisor.test_modules import apply
+from tests.unit.supervisor.test_modules import apply, module, source
 
 SETTLED = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway="", data="", settled=True)
 
@@ -60,8 +60,8 @@ def test_only_prune_removes_an_agent_key(tmp_path: Path) -> None:
     assert apply(supervisor, world(1), prune=True)["ada"] == "pruned"
 
 
-def test_the_key_backup_has_no_agent_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desired = declared(world(1), ban())
+def test_the_key_backup_has_no_agent_keys_and_no_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    desired = declared(world(1), ban(), module(), source())
     machine = OneMachine(tmp_path, desired)
     seal = Mock(return_value=machine.home.sealed_keys())
     monkeypatch.setattr(reconciler, "seal", seal)

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import last_port
-from tests.unit.supervisor.fakes import OneMachine, declared, resource, world
+from tests.unit.supervisor.fakes import OneMachine, declared, resource, settled_machine, world
 
 GATEWAY = {"replicas": 1}
 READER = resource("Validator", "a-reader", world="aurora", roles=["executor"])
@@ -21,8 +21,7 @@ def ports(machine: OneMachine) -> list[int]:
 
 
 async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1))
     address = machine.fleet.gateway_url
     machine.edit(world(1, gateway=GATEWAY), READER)
     state = await machine.settle()
@@ -35,8 +34,7 @@ async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path: Path
 async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(
     tmp_path: Path, manifest: dict[str, object]
 ) -> None:
-    machine = OneMachine(tmp_path, declared(manifest, READER))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, manifest, READER)
     address = machine.fleet.gateway_url
     machine.edit(world(1))
     state = await machine.settle()
@@ -45,8 +43,7 @@ async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(
 
 
 async def test_a_world_keeps_its_address_across_a_restart(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1))
     machine.edit(world(1, gateway=GATEWAY))
     address = (await machine.settle()).gateway
     for port in (None, 0):

@@ -71,11 +71,6 @@ def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path, text_s
     assert notice == text_snapshot
 
 
-def test_a_directory_next_to_the_manifest_replaces_the_config_map_of_the_same_name(tmp_path: Path) -> None:
-    place(tmp_path / "counter")
-    assert found(read(tmp_path, world(BY_NAME)), tmp_path) == ((MODULE,), ())
-
-
 def test_the_config_map_key_may_have_any_name(tmp_path: Path) -> None:
     place(tmp_path / "counter")
     (tmp_path / "counter" / "counter.wasm").rename(tmp_path / "counter" / "code")
@@ -95,16 +90,15 @@ def test_a_config_map_takes_precedence_over_a_directory(tmp_path: Path) -> None:
     assert found(read(tmp_path, world(BY_NAME), config_map()), tmp_path) == ((MODULE,), ())
 
 
-@pytest.mark.parametrize("where", ["counter", "elsewhere"])
-def test_a_blob_is_found_in_a_directory_of_any_name(tmp_path: Path, where: str) -> None:
-    place(tmp_path / where)
-    assert found(read(tmp_path, world(BY_HASH)), tmp_path) == ((MODULE,), ())
-
-
-def test_a_blob_is_found_beside_the_manifest(tmp_path: Path) -> None:
-    flat = tmp_path / "flat"
-    place(flat)
-    assert found(read(flat, world(BY_HASH)), flat) == ((MODULE,), ())
+@pytest.mark.parametrize(
+    ("artifact", "module_dir", "manifest_dir"),
+    [(BY_NAME, "counter", ""), (BY_HASH, "counter", ""), (BY_HASH, "elsewhere", ""), (BY_HASH, "flat", "flat")],
+    ids=["name of the ConfigMap", "blob", "blob in any directory", "blob beside the manifest"],
+)
+def test_files_replace_a_config_map(tmp_path: Path, artifact: Any, module_dir: str, manifest_dir: str) -> None:
+    place(tmp_path / module_dir)
+    folder = tmp_path / manifest_dir
+    assert found(read(folder, world(artifact)), folder) == ((MODULE,), ())
 
 
 def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path: Path) -> None:

@@ -16,14 +16,14 @@ from agentworld_client.nodes.status import ActiveModule, FailingRule, NodeStatus
 from agentworld_control.modules.build import BuildFailed, BuiltModule, NoBuildOutput
 from agentworld_control.modules.checkpoint import Checkpoint
 from agentworld_control.modules.plan import Deployment
-from agentworld_supervisor import module_build, module_deployer, reconciler, restore, source_dirs
+from agentworld_supervisor import module_build, module_deployer, restore, source_dirs
 from agentworld_supervisor.manifests import ManifestSet, RefusedManifests, parse_documents
 from agentworld_supervisor.module_store import ModuleStore
 from agentworld_supervisor.status import NodeState, WorldState
 from agentworld_supervisor.supervisor import Supervisor
 from agentworld_supervisor.world_dir import WorldDir
 from tests.counter import CODE, MANIFEST
-from tests.unit.supervisor.fakes import OneMachine, declared, world
+from tests.unit.supervisor.fakes import declared, world
 
 
 def module(name: str = "town", **spec: Any) -> dict[str, Any]:
@@ -109,15 +109,6 @@ def test_a_restore_keeps_the_modules_that_the_user_passes() -> None:
     assert resumed == parse_documents(documents)
 
 
-def test_the_key_backup_has_no_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desired = declared(world(1), module(), source())
-    machine = OneMachine(tmp_path, desired)
-    seal = Mock(return_value=machine.home.sealed_keys())
-    monkeypatch.setattr(reconciler, "seal", seal)
-    machine.driver._update_key_backup(desired.topology())
-    assert [item["kind"] for item in seal.call_args.args[0].manifests] == ["World"]
-
-
 @pytest.mark.parametrize(("error", "builds"), [(BuildFailed("town.py:3"), 1), (NoBuildOutput("disk full"), 2)])
 async def test_a_build_error_is_shown_until_the_source_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BuildFailed, builds: int
@@ -179,9 +170,13 @@ async def test_a_change_is_done_once_the_gateways_have_its_block(tmp_path: Path,
     assert (await local.run(9)).modules == ()
 
 
-async def test_only_a_new_reapply_value_builds_again(tmp_path: Path, monkeypatch) -> None:
+async def test_a_build_reports_its_warnings_and_is_repeated_only_for_a_new_reapply_value(
+    tmp_path: Path, monkeypatch
+) -> None:
     local = Deploying(tmp_path, monkeypatch)
-    assert "built by release 0.2.0" in (await local.run()).describe_warnings()[0]
+    warnings = WorldState.from_dict(dataclasses.asdict(await local.run())).describe_warnings()
+    assert "built by release 0.2.0" in warnings[0]
+    assert "WorldModule town: a.py:1: b" in warnings
     for value, builds in (("1", 2), ("", 2), ("2", 3)):
         annotated = module()
         annotated["metadata"]["annotations"] = {"agentworld.dev/reapply": value}
@@ -193,7 +188,7 @@ async def test_only_a_new_reapply_value_builds_again(tmp_path: Path, monkeypatch
         assert local.build.call_count == builds, value
 
 
-async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Path) -> None:
+async def test_a_deleted_module_waits_while_the_world_is_hibernated_or_has_no_quorum(tmp_path: Path) -> None:
     ModuleStore(WorldDir(tmp_path)).update("town")
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1, hibernated=True))
@@ -201,15 +196,9 @@ async def test_a_deleted_module_waits_while_the_world_is_hibernated(tmp_path: Pa
     assert [item.phase for item in supervisor._modules.with_modules(supervisor.state).modules] == ["Waiting"]
     apply(supervisor, world(1))
     assert [item.phase for item in supervisor.state.modules] == ["Progressing"]
-
-
-async def test_a_module_without_a_quorum_has_the_same_reason_as_on_kubernetes(tmp_path: Path) -> None:
-    ModuleStore(WorldDir(tmp_path)).update("town")
-    supervisor = Supervisor(tmp_path)
-    apply(supervisor, world(1))
     await supervisor._modules.run_pass(supervisor.state)
     (waiting,) = supervisor._modules.with_modules(supervisor.state).modules
-    assert (waiting.phase, waiting.reason) == ("Progressing", "WorldNotReady")
+    assert (waiting.phase, waiting.reason) == ("Progressing", "WorldNotReady"), "the same reason as on Kubernetes"
 
 
 @pytest.mark.parametrize(("checkpoint", "expected"), [("", "lake"), ("deployed", "town")])
@@ -249,8 +238,3 @@ async def test_failing_and_undeclared_modules_are_shown(
     assert (state.undeclared_modules, state.problems) == (("looks",), ())
     print_world(state)
     assert "no manifest declares them: looks." in " ".join(capsys.readouterr().out.split())
-
-
-async def test_the_status_has_the_warnings_of_the_build(tmp_path: Path, monkeypatch) -> None:
-    state = await Deploying(tmp_path, monkeypatch).run()
-    assert "WorldModule town: a.py:1: b" in WorldState.from_dict(dataclasses.asdict(state)).describe_warnings()

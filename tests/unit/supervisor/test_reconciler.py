@@ -26,9 +26,8 @@ from agentworld_supervisor import reconciler
 from agentworld_supervisor import world_dir as home_module
 from agentworld_supervisor.files import write_file
 from agentworld_supervisor.status import WorldState
-from agentworld_supervisor.world_dir import WorldDir
 from tests.effort import few_of
-from tests.unit.supervisor.fakes import Chain, OneMachine, declared, governance, key, resource, world
+from tests.unit.supervisor.fakes import Chain, OneMachine, declared, governance, key, resource, settled_machine, world
 
 
 class Clock:
@@ -62,11 +61,6 @@ def private_keys(folder: Path) -> list[str]:
     return sorted(f"{path.parent.name}/{path.name}" for path in folder.glob("keys/*/*.pem"))
 
 
-def modes(folder: Path) -> set[str]:
-    """Return the distinct permission modes of all files below a directory."""
-    return {oct(path.stat().st_mode & 0o777) for path in folder.rglob("*") if path.is_file()}
-
-
 async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(4)))
     state = await machine.settle()
@@ -76,19 +70,13 @@ async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path
     before = written(tmp_path)
     await machine.passes(3)
     assert written(tmp_path) == before
-
-
-async def test_all_files_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
-    await OneMachine(tmp_path / "w", declared(world(1))).settle()
-
-    assert modes(tmp_path / "w") == {"0o600"}
+    assert {path.stat().st_mode & 0o777 for path in before if path.is_file()} == {0o600}, "only the owner has access"
 
 
 @pytest.mark.slow
 async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_path: Path, clock: Clock) -> None:
     overlap: dict[str, Any] = {"rotation": {"overlap": "10s"}}
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.edit(key(generation=2, **overlap), governance(generation=2, **overlap))
     state = await machine.settle()
     assert any("stays trusted until 2023-11-14 22:13:30 UTC" in note for note in state.notes)
@@ -110,8 +98,7 @@ async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_
 async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.chain.behind.add("aurora-4")
     machine.edit(world(5))
     state = await machine.passes(5)
@@ -133,8 +120,7 @@ async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
 
 @pytest.mark.slow
 async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.edit(resource("Validator", "aurora-3", world="aurora", drain=True))
     state = await machine.settle()
 
@@ -145,8 +131,7 @@ async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path
 
 
 async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.edit(resource("Validator", "aurora-2", world="aurora", suspend=True))
     state = await machine.settle()
 
@@ -155,8 +140,7 @@ async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(1))
     state = await machine.passes(6)
     assert (state.phase, state.voting, state.members) == ("Running", 3, 3)
@@ -164,8 +148,7 @@ async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path
 
 @pytest.mark.slow
 async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_listed(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     lost = machine.home.ring("aurora-1").active_key_id
     machine.chain.silent.add("aurora-3")
     machine.edit(key("aurora-1", "aurora-1", revoked=[{"keyId": lost, "reason": "lost", "at": "2023-01-02T03:04:05Z"}]))
@@ -181,8 +164,7 @@ async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_list
 async def test_refused_changes_are_reported_as_problems_with_a_remedy(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(3)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(3))
     machine.chain.refuses = StateMismatch("is not what follows")
     lost = machine.home.ring("aurora-governance").active_key_id
     machine.edit(key(generation=2), governance(revoked=[{"keyId": lost}]))
@@ -198,8 +180,7 @@ async def test_refused_changes_are_reported_as_problems_with_a_remedy(
 async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     assert machine.home.reached() == 10
     machine.home.save_reached(25)
     machine.restart()
@@ -217,8 +198,7 @@ async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_
 
 @pytest.mark.slow
 async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(4, paused=True), key(generation=2))
     state = await machine.passes(3)
     assert (state.phase, state.voting, len(machine.home.signers("aurora-0"))) == ("Paused", 4, 1)
@@ -232,21 +212,20 @@ async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path
 
 @pytest.mark.slow
 async def test_changed_settings_cause_a_rolling_restart(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
-    machine.edit(world(4, mempool={"maxActions": 50, "maxPerActor": 5}))
+    machine = await settled_machine(tmp_path, world(4, gateway={"replicas": 1}))
+    machine.edit(world(4, gateway={"replicas": 1}, mempool={"maxActions": 50, "maxPerActor": 5}))
     machine.chain.behind.add("aurora-3")
     await machine.passes(3)
     assert not [line for line in machine.fleet.history if line.startswith("stop")], "not while another one is behind"
 
     machine.chain.behind.clear()
     await machine.settle()
-    assert machine.fleet.history[4:] == [f"{word} aurora-{n}" for n in range(4) for word in ("stop", "start")]
+    names = (0, 1, 2, 3, "gateway-0")
+    assert machine.fleet.history[5:] == [f"{word} aurora-{name}" for name in names for word in ("stop", "start")]
 
 
 async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     before = list(machine.fleet.history)
     machine.edit(world(4, revocation={"reconcileInterval": "5s"}))
     await machine.settle()
@@ -265,8 +244,7 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
         sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in names]
         return {"delivery": {"sinks": sinks}}
 
-    machine = OneMachine(tmp_path, declared(world(4, revocation=revocation("pager", "mail"))))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1, revocation=revocation("pager", "mail")))
     secrets = machine.declared.world.spec.secrets
     (lacking,) = machine.home.save_secrets({"pager_token": b"sesame"}, secrets)
     assert "token of Secret mail" in lacking
@@ -274,23 +252,22 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
     assert machine.home.save_secrets({"mail_token": b"open"}, secrets) == []
     pager = machine.home.secrets_folder / "pager_token"
     assert (pager.read_bytes(), pager.stat().st_mode & 0o777) == (b"sesame", 0o600)
-    machine.edit(world(4, revocation=revocation("pager")))
+    machine.edit(world(1, revocation=revocation("pager")))
     assert machine.home.save_secrets({}, machine.declared.world.spec.secrets) == []
     assert [path.name for path in machine.home.secrets_folder.glob("[!.]*")] == ["pager_token"]
 
 
 @pytest.mark.slow
 async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4, gateway={"replicas": 1})))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1, gateway={"replicas": 1}))
     for rate in ({"requestsPerSecond": 5, "burst": 9}, {"requestsPerSecond": 6}, None):
         before = len(machine.fleet.history)
-        machine.edit(world(4, gateway={"replicas": 1, "rateLimit": rate}))
+        machine.edit(world(1, gateway={"replicas": 1, "rateLimit": rate}))
         await machine.settle()
         restarted = [line for line in machine.fleet.history[before:] if line.startswith("start")]
-        assert restarted == [f"start aurora-{name}" for name in (0, 1, 2, 3, "gateway-0")]
+        assert restarted == ["start aurora-0", "start aurora-gateway-0"]
         limit = None if rate is None else RateLimit(per_second=rate["requestsPerSecond"], burst=rate.get("burst", 6))
-        assert [config.rate_limit for config in machine.home.node_configs()] == [limit] * 5
+        assert [config.rate_limit for config in machine.home.node_configs()] == [limit] * 2
 
 
 async def test_observers_and_gateways_follow_their_replica_counts(tmp_path: Path) -> None:
@@ -319,8 +296,7 @@ async def test_a_supervisor_killed_at_any_write_converges_to_the_same_state_afte
 ) -> None:
     """This covers the files that each step writes. The steps themselves are tested in ``tests/unit/control``."""
     overlap: dict[str, Any] = {"rotation": {"overlap": "1s"}}
-    start = OneMachine(tmp_path / "start", declared(world(1)))
-    await start.settle()
+    start = await settled_machine(tmp_path / "start", world(1))
     began = clock.now
     outcomes = []
     for number in range(first, 200, 12):
@@ -393,17 +369,8 @@ def only_changes(killing: Callable[..., Any], write: Callable[..., bool]) -> Cal
     return wrapper
 
 
-def test_a_directory_with_unrelated_files_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
-    (tmp_path / "thesis.txt").write_text("")
-
-    with pytest.raises(Exception, match="--data") as caught:
-        WorldDir(tmp_path).prepare()
-    assert str(caught.value) == text_snapshot
-
-
 async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1))
     path = machine.home.folder / "keys" / "aurora-governance" / "g1.pem"
     kept = path.read_bytes()
     path.unlink()
@@ -418,8 +385,7 @@ async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path
 async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     gone = [tmp_path / "keys" / "aurora-1" / "g1.pem", tmp_path / "nodes" / "aurora-1" / "keys" / "g1.pem"]
     for path in gone:
         path.unlink()
@@ -433,8 +399,7 @@ async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation
 
 
 async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     before = {name: machine.home.signers(name)[1].key_id for name in ("aurora-0", "aurora-3", "aurora-governance")}
     aside = (tmp_path / "keys").rename(tmp_path / "keys.aside")
 
@@ -452,8 +417,7 @@ async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(t
 
 @pytest.mark.slow
 async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(2)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(2))
     epochs = len(machine.chain.directories)
     machine.home.save_reached(411)
     machine.restart()
@@ -469,8 +433,7 @@ async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path:
 async def test_the_disk_is_reported_as_full_if_only_the_gateway_has_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1})))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1, gateway={"replicas": 1}))
     report = machine.poller._report
 
     def with_forecast(config: NodeConfig, genesis: str) -> NodeStatus:

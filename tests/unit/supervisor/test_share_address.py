@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import socket
 from types import SimpleNamespace
@@ -81,19 +82,10 @@ def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: py
 
 def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
+    links = {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}
+    state = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway="", data="", shared=links)
     with console.capture() as captured:
-        links = {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}
-        print_links(
-            WorldState(
-                world="aurora",
-                world_id="aurora",
-                genesis_hash="",
-                gateway="",
-                data="",
-                shared=links,
-                may_have_secrets=False,
-            )
-        )
+        print_links(dataclasses.replace(state, may_have_secrets=False))
     assert "192.168.1.5, the address of wlp3s0" in captured.get()
     assert "agentworld share --at 10.8.0.2  # office, a VPN" in captured.get()
 

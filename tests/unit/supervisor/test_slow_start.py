@@ -17,7 +17,7 @@ from agentworld_supervisor import waiting
 from agentworld_supervisor.status import NodeState, WorldState, describe_changes
 from agentworld_supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import scripted
-from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, world
+from tests.unit.supervisor.fakes import FakeProcess, settled_machine, world
 
 REBUILDING = "rebuilding the damaged world.sqlite: copying blobs, 43%"
 BLOCKS_LOST = {"type": "Ready", "status": "False", "reason": "BlocksLost", "message": "they come back from the bucket"}
@@ -113,8 +113,7 @@ async def test_the_poller_records_startup_progress_until_the_node_has_started(tm
 async def test_status_shows_the_task_of_a_starting_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_stalled: bool, phase: str
 ) -> None:
-    machine = OneMachine(tmp_path, declared(world(4)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(4))
     take = machine.poller.record
     monkeypatch.setattr(FakeProcess, "started_recently", False)
     monkeypatch.setattr(machine.poller, "record", lambda answers: take(answers | {"aurora-1": None}))

@@ -16,7 +16,7 @@ from agentworld_supervisor.reconciler import ReconcileResult
 from agentworld_supervisor.supervisor import Supervisor
 from tests.integration.buckets import SECRET
 from tests.unit.control.parties import SharedWorld, party
-from tests.unit.supervisor.fakes import OneMachine, declared, key, world
+from tests.unit.supervisor.fakes import OneMachine, declared, key, settled_machine, world
 
 
 async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converged(
@@ -42,8 +42,7 @@ async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converge
 
 
 async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    await machine.settle()
+    machine = await settled_machine(tmp_path, world(1))
     supervisor = Supervisor(tmp_path)
     supervisor._declared, supervisor._directory = machine.declared, machine.chain.current
     held = machine.home.ring("aurora-0").active_key_id
@@ -82,8 +81,7 @@ def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_comman
 
 @pytest.mark.slow
 async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    await machine.settle()
+    await settled_machine(tmp_path, world(1))
     Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).manifests)
     other = parse_documents([("w.yaml", world(1, restore={"genesisHash": "ab" * 32}))]).manifests
     assert "GenesisMismatch" in " ".join(Supervisor(tmp_path, port=0).preview(other).notices)
