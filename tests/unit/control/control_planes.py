@@ -7,7 +7,7 @@ and the real operator against their fakes.
 from __future__ import annotations
 
 import abc
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -262,16 +262,16 @@ class OnKubernetes(ControlPlane):
         self._harness.restart()
 
     async def once(self) -> None:
-        self._harness.now_ms = self.now_ms
-        await self._harness.once()
-        self.now_ms = self._harness.now_ms
-        self.seen = next(iter(self._harness.context.membership.values()), self.seen)
+        await self._run(self._harness.once)
 
     async def settle(self) -> None:
-        await self.once()
-        await self._harness.settle()  # Pods converge later than the membership does.
+        await self._run(self._harness.settle)  # Pods converge later than the membership does.
+
+    async def _run(self, work: Callable[[], Awaitable[object]]) -> None:
+        self._harness.now_ms = self.now_ms
+        await work()
         self.now_ms = self._harness.now_ms
-        await self.once()
+        self.seen = next(iter(self._harness.context.membership.values()), self.seen)
 
     @property
     def directories(self) -> list[Directory]:

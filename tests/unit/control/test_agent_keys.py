@@ -21,7 +21,6 @@ from agentworld_control.agent_keys.status import local_status
 from agentworld_control.proposals.status import Blocked
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.world.agent_keys import AGENT_REKEY, KeyRecord, rekey_payload
-from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.state import AgentRecord
 from tests.unit.cli.test_cli import invoke
 from tests.unit.control.test_module_deployment import FIRST, PATCH, ControlPlane, World, world
@@ -105,12 +104,11 @@ async def test_the_agent_may_replace_an_assigned_key_even_if_the_status_is_lost(
     assert (await read_record(world.client, AgentRecord, "ada")).public_key == OTHER
 
 
-@pytest.mark.parametrize(("key", "reason"), [(BAN, "AgentBanned"), (NEW, "KeyAssigned")], ids=["ban", "key"])
-async def test_an_id_that_never_registered_is_pointed_out(world: World, key: bytes | None, reason: str) -> None:
-    party = Party(world, adda=key)
-    await party.reaches(adda=reason)
-    assert party.statuses["adda"]["registered"] is False
-    assert "check spec.agentId" in party.message("adda")
+async def test_an_id_that_never_registered_is_pointed_out(world: World) -> None:
+    party = Party(world, adda=BAN, bobb=NEW)
+    await party.reaches(adda="AgentBanned", bobb="KeyAssigned")
+    for name, status in party.statuses.items():
+        assert (status["registered"], "check spec.agentId" in party.message(name)) == (False, True)
 
 
 async def test_a_later_proposal_is_kept_until_the_annotation_changes(world: World) -> None:
@@ -237,6 +235,13 @@ async def test_parties_apply_only_the_changes_that_all_of_them_want(world: World
     assert await read_record(world.client, KeyRecord, "bob") is None
 
 
+async def test_a_wanted_ban_is_not_signed_together_with_another_change(world: World) -> None:
+    await world.set_governance("gov", "two", threshold=2)
+    await (await world.person()).propose({"agent_keys": {"ada": BAN}, **PATCH})
+    await Party(world, ("two",), ada=BAN).step()
+    assert (await world.proposals())[0] == "proposed"
+
+
 async def test_deleting_a_resource_withdraws_its_proposal_and_its_approval(world: World) -> None:
     await world.set_governance("gov", "two", "three", threshold=3)
     for party in (Party(world, ada=BAN), Party(world, ("two",), ada=BAN)):
@@ -261,9 +266,7 @@ async def test_waiting_changes_leave_room_for_other_proposals(world: World, monk
 
 
 async def test_too_many_open_proposals_are_reported(world: World) -> None:
-    person = await world.person()
-    for _ in range(MAX_OPEN_PROPOSALS):
-        await person.propose(PATCH)
+    person = await world.fill_with_proposals()
     party = Party(world, ada=BAN)
     await party.reaches(ada="DeploymentRefused")
     assert "`agentworld proposal reject`" in party.message()
@@ -295,23 +298,15 @@ async def test_a_former_key_is_a_warning_until_it_is_replaced(world: World) -> N
         assert party.true_conditions() == ["Ready", *conditions]
 
 
-async def reuse_first_key(world: World) -> Party:
+async def test_the_warning_of_a_former_key_outlasts_a_reapply_until_the_agent_replaces_it(world: World) -> None:
     await world.person("ada")
-    await Party(world, ada=NEW).reaches(ada="KeyAssigned")
-    party = Party(world, ada=signer("ada").public_key)
-    await party.reaches(ada="KeyAssigned")
-    return party
-
-
-async def test_the_warning_of_a_former_key_outlasts_the_reapply_annotation(world: World) -> None:
-    party = await reuse_first_key(world)
+    await Party(world, ada=NEW).step()
+    party, ada = Party(world, ada=signer("ada").public_key), agent("ada")
+    await party.step()
     party.annotations = {"agentworld.dev/reapply": "1"}
     await party.reaches(ada="KeyAssigned")
     assert party.true_conditions() == ["Ready", "KeyReused"]
 
-
-async def test_the_warning_of_a_former_key_ends_when_the_agent_replaces_it(world: World) -> None:
-    party, ada = await reuse_first_key(world), agent("ada")
     ada.nonce = 2**60  # above the nonce of the registration
     payload = rekey_payload(ada.world_id, "ada", old_public_key=signer("ada").public_key, new_signer=signer("other"))
     assert (await commit(world.client, ada.act(AGENT_REKEY, payload)))["ok"]

@@ -202,17 +202,13 @@ HEALTHY = serialized(conditions_of(situation(), {}))
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_each_situation_has_the_expected_reasons_and_a_message(name: str) -> None:
     known, expected = SITUATIONS[name]
-    unusual = {kind: item for kind, item in conditions_of(situation(**known)).items() if item.reason != "AsExpected"}
+    found = conditions_of(situation(**known))
+    unusual = {kind: item for kind, item in found.items() if item.reason != "AsExpected"}
     assert {kind: item.reason for kind, item in unusual.items()} == dict(re.findall(r"(\w+) (\w+)", expected))
     assert all(item.message for item in unusual.values())
     # Progressing may keep its healthy status: no change is in progress while the world waits for an administrator.
     assert all(item.status != HEALTHY[kind]["status"] or kind == "Progressing" for kind, item in unusual.items())
-
-
-@pytest.mark.parametrize("name", SITUATIONS)
-def test_unhealthy_conditions_come_first(name: str) -> None:
-    """``kubectl describe`` shows conditions in this order."""
-    found = conditions_of(situation(**SITUATIONS[name][0]))
+    # Unhealthy conditions come first, because `kubectl describe` shows them in this order.
     well = [item.status == HEALTHY[kind]["status"] for kind, item in found.items()]
     assert well == sorted(well)
     assert found["Degraded"].status == "False" or next(iter(found)) == "Degraded"

@@ -22,7 +22,7 @@ from agentworld_cli.dev.origins import Origins
 from agentworld_cli.dev.session import DevSession
 from agentworld_cli.formats import Output
 from agentworld_client import keys
-from agentworld_client.access.credentials import Endpoint
+from agentworld_client.access.credentials import Credentials, Endpoint
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.governance.client import Governor, commit_all, read_proposal, read_record
@@ -78,7 +78,7 @@ class World:
 
     async def start(self) -> None:
         (self.node,) = await self.nodes.start()
-        self.client = await self.node.client(patience=PATIENCE).__aenter__()
+        self.client = await self.node.client(patience=PATIENCE, credentials=Credentials()).__aenter__()
 
     async def stop(self) -> None:
         await self.client.close()
@@ -111,6 +111,15 @@ class World:
         await self.client.publish_directory(directory)
         ledger = self.node.node.ledger
         await eventually(lambda: ledger.chain.directory_at(ledger.height + 1).epoch == directory.epoch)
+
+    async def fill_with_proposals(self) -> Governor:
+        """Open as many proposals as the world allows, and return their author."""
+        author = agent("gov")
+        governor = Governor(self.client, author)
+        await governor.register()
+        payload = {"base": await read_base(self.client), "changes": PATCH}
+        await commit_all(self.client, [author.act("proposal.create", payload) for _ in range(MAX_OPEN_PROPOSALS)])
+        return governor
 
     async def proposals(self) -> list[str]:
         count = await read_record(self.client, ProposalCount) or ProposalCount()
@@ -271,7 +280,7 @@ async def test_without_a_key_the_shown_commands_complete_the_change(world: World
 
 @pytest.mark.parametrize("was_approved", [False, True])
 async def test_a_rotated_key_completes_the_deployment(world: World, plane: ControlPlane, was_approved: bool) -> None:
-    await plane.reaches("ApprovalPending", FIRST, manual=True)
+    await plane.step(FIRST, manual=True)
     if was_approved:
         await (await world.person()).approve(1)
     await world.set_governance("new", threshold=1)
@@ -281,7 +290,7 @@ async def test_a_rotated_key_completes_the_deployment(world: World, plane: Contr
 
 
 async def test_a_proposal_with_a_stale_base_is_replaced(world: World, plane: ControlPlane) -> None:
-    await plane.reaches("ApprovalPending", FIRST, manual=True)
+    await plane.step(FIRST, manual=True)
     await world.enact(PATCH)
     await plane.reaches("Active", FIRST)
     assert await world.proposals() == ["rejected", "applied", "applied"]
@@ -324,16 +333,14 @@ async def test_a_refused_upload_is_not_repeated(plane: ControlPlane, monkeypatch
 
 
 async def test_the_limit_of_open_proposals_is_reported(world: World, plane: ControlPlane) -> None:
-    person = await world.person()
-    for _ in range(MAX_OPEN_PROPOSALS):
-        await person.propose(PATCH)
+    person = await world.fill_with_proposals()
     await plane.reaches("DeploymentRefused", FIRST)
     await person.reject(1, "unused")
     await plane.reaches("Active", FIRST)
 
 
 async def test_a_rejection_by_a_person_holds_until_the_next_revision(world: World, plane: ControlPlane) -> None:
-    await plane.reaches("ApprovalPending", FIRST, manual=True)
+    await plane.step(FIRST, manual=True)
     await (await world.person()).reject(1, "not on Friday")
     assert (await plane.reaches("ProposalRejected", FIRST)).detail == "not on Friday"
     await plane.reaches("Active", FIRST, revision="again")
@@ -349,7 +356,7 @@ async def test_only_a_new_reapply_value_overrides_a_rejection(world: World, plan
 
 
 async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world: World, plane: ControlPlane) -> None:
-    await plane.reaches("Active", FIRST)
+    await plane.step(FIRST)
     await world.set_governance("gov", "b", threshold=2)
     pending = await plane.reaches("SignaturesMissing", None)
     await (await world.person("b")).reject(pending.proposal, "still in use")
@@ -361,7 +368,7 @@ async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world
 
 @pytest.mark.parametrize("saw_activation", [True, False])
 async def test_a_rollback_by_hand_is_drift(world: World, plane: ControlPlane, saw_activation: bool) -> None:
-    await plane.reaches("Active", FIRST)
+    await plane.step(FIRST)
     pending = await plane.reaches("ApprovalPending", SECOND, manual=True)
     before = status_of(await plane.reaches("Active", SECOND), source_hash="second")
     if not saw_activation:
@@ -375,8 +382,8 @@ async def test_a_rollback_by_hand_is_drift(world: World, plane: ControlPlane, sa
 
 @pytest.mark.parametrize("module", [FIRST, counter(3)], ids=["revert", "edit"])
 async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, plane, tmp_path: Path, module) -> None:
-    await plane.reaches("Active", FIRST)
-    await plane.reaches("Active", SECOND)
+    await plane.step(FIRST)
+    await plane.step(SECOND)
     await world.stop()
     shutil.copytree(tmp_path / "v0", tmp_path / "backup")
     await world.start()
@@ -398,14 +405,16 @@ async def test_a_genesis_module_is_taken_over(world: World, plane: ControlPlane)
     assert (await plane.reaches("Active", counter(3))).version == "1.0.2"
 
 
-async def test_the_status_is_stable_and_keeps_the_active_version_after_a_failed_build(plane: ControlPlane) -> None:
-    state = await plane.reaches("Active", FIRST)
+async def test_the_status_is_stable_and_outlasts_a_failed_build_and_a_pause(plane: ControlPlane) -> None:
+    state = await plane.reaches("Active", dataclasses.replace(FIRST, warnings=("a.py:1: b",)))
     status = status_of(state, source_hash="first")
     assert true_conditions(state) == ["Ready"]
     assert status_of(state, status, source_hash="first", now_ms=5000) == status
     failed = status_of(Blocked("BuildFailed", "line 3", stalled=True), status, source_hash="broken")
     assert (failed["version"], failed["sourceHash"]) == ("1.0.0", "first")
     assert true_conditions(Blocked("Hibernated", "")) == []
+    paused = status_of(Blocked(reason="Paused", message=""), status)
+    assert status["buildWarnings"] == paused["buildWarnings"] == ["a.py:1: b"]
 
 
 @pytest.mark.parametrize("has_proposed", [False, True])
@@ -430,13 +439,6 @@ async def test_deletion_deactivates_code_that_was_applied_while_the_control_plan
     await plane.reaches("Inactive", None)
 
 
-async def test_build_warnings_reach_the_status_and_outlast_a_pause(world: World) -> None:
-    state = await ControlPlane(world).reaches("Active", dataclasses.replace(FIRST, warnings=("a.py:1: b",)))
-    status = module_status(state, generation=1, previous={}, now_ms=0)
-    paused = module_status(Blocked(reason="Paused", message=""), generation=1, previous=status, now_ms=0)
-    assert status["buildWarnings"] == paused["buildWarnings"] == ["a.py:1: b"]
-
-
 def described(edit: int, **description: Any) -> BuiltModule:
     """Return the counter module with the table ``hands`` and these further keys in its description."""
     text = json.dumps({"rows": ["hands"], **description}).encode()
@@ -444,8 +446,9 @@ def described(edit: int, **description: Any) -> BuiltModule:
 
 
 @pytest.mark.parametrize("is_deactivated", [False, True])
-async def test_a_deployment_publishes_a_private_table_only_with_a_migration(world: World, is_deactivated: bool) -> None:
-    plane = ControlPlane(world)
+async def test_a_deployment_publishes_a_private_table_only_with_a_migration(
+    world: World, plane: ControlPlane, is_deactivated: bool
+) -> None:
     await plane.reaches("Active", described(1, private_rows=["hands"]))
     if is_deactivated:
         await plane.reaches("Inactive", None)
@@ -459,9 +462,10 @@ async def test_a_deployment_publishes_a_private_table_only_with_a_migration(worl
     await plane.reaches("Active", described(3, migrations={"publish hands": {"in_new_worlds": None}}))
 
 
-async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(world: World) -> None:
-    plane = ControlPlane(world)
-    await plane.reaches("Active", described(1))
+async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(
+    world: World, plane: ControlPlane
+) -> None:
+    await plane.step(described(1))
     await plane.reaches("Active", described(2, private_rows=["hands"]))
     governor, changes = await world.person(), {"rollback": [{"module_id": "counter", "reason": "a bug"}]}
     with pytest.raises(SecretsDisclosed, match="private table hands"):
@@ -472,9 +476,10 @@ async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(
             await step(len(await world.proposals()))
 
 
-async def test_a_rollback_may_remove_a_view_because_it_restores_the_public_state(world: World) -> None:
-    plane = ControlPlane(world)
-    await plane.reaches("Active", described(1))
+async def test_a_rollback_may_remove_a_view_because_it_restores_the_public_state(
+    world: World, plane: ControlPlane
+) -> None:
+    await plane.step(described(1))
     await plane.reaches("Active", described(2, view=True))
     await world.enact({"rollback": [{"module_id": "counter", "reason": "a bug"}]})
 
@@ -503,9 +508,8 @@ async def readers(guest: aiohttp.ClientSession) -> set[str]:
 
 
 async def test_the_links_to_play_and_to_watch_end_with_the_block_that_activates_secrets(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: World, plane: ControlPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plane = ControlPlane(world)
     await plane.reaches("Active", described(1))
     async with guest_of(world) as (proxy, guest):
         assert await readers(guest) == {"play", "look", "play_all", "look_all"}

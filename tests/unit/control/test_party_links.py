@@ -37,37 +37,26 @@ def test_a_missing_link_is_still_reported_when_it_costs_the_quorum() -> None:
     assert len(list(check_party_links([waiting], ["bo-0"]))) == 1
 
 
-async def test_status_names_the_validators_until_they_connect(
+async def test_status_names_the_validators_until_they_connect_even_if_a_party_is_absent(
     world: SharedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ada, report = world["ada"], SharedPoller._report
+    ada, report, seen = world["ada"], SharedPoller._report, {"bo-0": RELAYED}
 
-    def report_without_link(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:
-        status: NodeStatus = report(poller, config, genesis)
-        members = tuple(RELAYED if member.node_id == "bo-0" else member for member in status.members)
-        return dataclasses.replace(status, members=members, uptime_ms=CONNECT_GRACE_MS)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(SharedPoller, "_report", report_without_link)
-        await world.rounds(2)
-    reason, message = ada.condition("FaultTolerant")
-    assert (ada.base.phase, ada.base.voting, reason) == ("Running", 4, "PartyUnreachable")
-    assert "ada-0 and bo-0" in message
-    await world.rounds(2)
-    assert ada.condition("FaultTolerant")[0] != "PartyUnreachable"
-
-
-async def test_an_absent_party_does_not_hide_a_missing_link(
-    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    report, seen = SharedPoller._report, {"bo-0": RELAYED, "cy-0": MemberSeen(node_id="cy-0")}
-
-    def report_both(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:
+    def report_as_seen(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:
         status: NodeStatus = report(poller, config, genesis)
         members = tuple(seen.get(member.node_id, member) for member in status.members)
         return dataclasses.replace(status, members=members, uptime_ms=CONNECT_GRACE_MS)
 
-    monkeypatch.setattr(SharedPoller, "_report", report_both)
-    await world.rounds(2)
-    reason, message = world["ada"].condition("FaultTolerant")
+    monkeypatch.setattr(SharedPoller, "_report", report_as_seen)
+    await ada.passes(2)
+    reason, message = ada.condition("FaultTolerant")
+    assert (ada.base.phase, ada.base.voting, reason) == ("Running", 4, "PartyUnreachable")
+    assert "ada-0 and bo-0" in message
+    seen.clear()
+    await ada.passes(2)
+    assert ada.condition("FaultTolerant")[0] != "PartyUnreachable"
+
+    seen |= {"bo-0": RELAYED, "cy-0": MemberSeen(node_id="cy-0")}
+    await ada.passes(2)
+    reason, message = ada.condition("FaultTolerant")
     assert (reason, "cy-0" in message, "ada-0 and bo-0" in message) == ("OthersAway", True, True)
