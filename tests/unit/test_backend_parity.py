@@ -11,7 +11,10 @@ from agentworld_client.nodes.status import AlertsState
 from agentworld_core.consensus.status import ProgressVerdict
 from tests.effort import few_of
 from tests.unit.operator.harness import running
+from tests.unit.operator.key_caches import cached_key_operations
 from tests.unit.supervisor.fakes import FakeProcess, resource, settled_machine
+
+__all__ = ["cached_key_operations"]
 
 SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}
 DEAD = AlertsState(accepted=2, dead=2)

@@ -16,8 +16,11 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_supervisor.supervisor import Supervisor
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.key_caches import cached_key_operations
 from tests.unit.operator.parties import with_card
 from tests.unit.supervisor.fakes import FakeProcess, OneMachine, declared, settled_machine, world
+
+__all__ = ["cached_key_operations"]
 
 FIVE_MINUTES_MS = 300_000
 HEALTHY = ("False", "AsExpected")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import os
 import re
@@ -29,11 +30,13 @@ main()
 """
 
 
-def python(*words: str, cwd: Path | None = None, **variables: str) -> subprocess.CompletedProcess[str]:
+def run(*command: str, cwd: Path | None = None, **variables: str) -> subprocess.CompletedProcess[str]:
     path = os.pathsep.join([str(ROOT / "node"), str(ROOT / "operator")])
-    command = [sys.executable, *words]
     environment = {**os.environ, "PYTHONPATH": path, **variables}
     return subprocess.run(command, check=False, capture_output=True, text=True, timeout=240, env=environment, cwd=cwd)
+
+
+python = functools.partial(run, sys.executable)
 
 
 @pytest.mark.parametrize(
@@ -198,7 +201,6 @@ def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) 
 )
 def test_closed_or_full_stdout_causes_no_traceback(tmp_path: Path, words: str, code: int) -> None:
     command = f'exec "$0" -m agentworld_node {words}'
-    run = "import subprocess, sys; sys.exit(subprocess.call(['sh', '-c', sys.argv[1], sys.executable]))"
-    result = python("-c", run, command, XDG_DATA_HOME=str(tmp_path))
+    result = run("sh", "-c", command, sys.executable, XDG_DATA_HOME=str(tmp_path))
     assert (result.returncode, "Traceback" in result.stderr) == (code, False), result.stderr
     assert "Exception ignored" not in result.stderr

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import os
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +61,13 @@ class SharedChain(Chain):
         signatures = {item.key_id: item for item in (*before.signatures, *document.signatures)}
         merged = dataclasses.replace(document, signatures=tuple(signatures[name] for name in sorted(signatures)))
         self.board[unsigned(document)] = merged, self.round
+
+    def skip_rounds(self, count: int) -> None:
+        """Act as if ``count`` more rounds had passed, in which the drafts of the latest one were offered again."""
+        offered = [draft for draft, heard in self.board.values() if heard == self.round]
+        self.round += count
+        for draft in offered:
+            self.offer(draft)
 
 
 class SharedClient(FakeClient):
@@ -160,12 +168,38 @@ class SharedWorld:
         home.restart()
 
     async def rounds(self, count: int = 12) -> None:
-        """Run ``count`` rounds of one second, in which each reachable party reconciles once."""
-        for _ in range(count):
-            self.now_ms += 1_000
-            self.chain.round += 1
-            for home in [home for home in self.parties.values() if f"{home.name}-0" not in self.chain.silent]:
-                await home.once()
+        """Run ``count`` rounds of one second, in which each reachable party reconciles once.
+
+        After a round that changes nothing, the clock jumps to the last round. If that round changes something after
+        all, the skipped rounds follow it.
+        """
+        skipped = 0
+        while count:
+            before = self._describe_state()
+            await self._run_round()
+            count -= 1
+            if self._describe_state() != before:
+                count, skipped = count + skipped, 0
+            elif count > 1:
+                count, skipped = 1, count - 1
+                self.now_ms += skipped * 1_000
+                self.chain.skip_rounds(skipped)
+
+    async def _run_round(self) -> None:
+        self.now_ms += 1_000
+        self.chain.round += 1
+        for home in [home for home in self.parties.values() if f"{home.name}-0" not in self.chain.silent]:
+            await home.once()
+
+    def _describe_state(self) -> tuple[Any, ...]:
+        """Return everything that a round can change: the chain, the gossip, and each party's status and files."""
+        chain = self.chain
+        gossip = [(draft, heard == chain.round) for draft, heard in chain.board.values()]
+        revoked = {node: [*statements] for node, statements in chain.revoked.items()}
+        # Files are replaced by renaming, which changes the modification time of their directory.
+        files = {folder: os.stat(folder).st_mtime_ns for folder, _, _ in os.walk(self.folder)}
+        statuses = [home.base for home in self.parties.values()]
+        return len(chain.directories), chain.waiting, chain.announced, gossip, revoked, files, statuses
 
     @property
     def members(self) -> dict[str, list[int]]:

@@ -35,19 +35,23 @@ from agentworld_supervisor import reconciler
 from agentworld_supervisor.manifests import RefusedManifests
 from tests.unit.control.parties import FOUR, Party, SharedChain, SharedClient, SharedWorld, governance_of, key_of, party
 from tests.unit.core.membership.worlds import signer
-from tests.unit.supervisor.fakes import OneMachine, declared, resource
+from tests.unit.supervisor.fakes import OneMachine, declared, resource, settled_machine
 from tests.unit.supervisor.fakes import world as own_world
 
 INITIAL_MEMBERS = {f"{name}-0": [1] for name in FOUR}
 SHORT_OVERLAP: dict[str, Any] = {"rotation": {"overlap": "1s"}}
 
 
+async def start_world(folder: Path, monkeypatch: pytest.MonkeyPatch, names: tuple[str, ...] = FOUR) -> SharedWorld:
+    started = SharedWorld(folder, names)
+    monkeypatch.setattr(reconciler, "unix_ms", lambda: started.now_ms)
+    await started.rounds(2)
+    return started
+
+
 @pytest.fixture
 async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SharedWorld:
-    made = SharedWorld(tmp_path)
-    monkeypatch.setattr(reconciler, "unix_ms", lambda: made.now_ms)
-    await made.rounds(3)
-    return made
+    return await start_world(tmp_path, monkeypatch)
 
 
 def cards(folder: Path, **replicas: int) -> list[Any]:
@@ -62,8 +66,7 @@ def founded(given: list[Any], threshold: int | None = None) -> Any:
 
 async def world_with_external_validator(folder: Path) -> tuple[OneMachine, Member]:
     """Return a single-owner world whose membership directory was edited to add a validator that runs elsewhere."""
-    machine = OneMachine(folder, declared(own_world(3)))
-    await machine.settle()
+    machine = await settled_machine(folder, own_world(3))
     key, current = key_entry(signer("guest").public_key, 1), machine.chain.current
     guest = Member(member_id="guest", peer_id="elsewhere", keys=(key,), weight=1, roles=("validator",))
     proposed = next_directory(current, DirectoryChanges(members=[*current.members, guest]), now_ms=1)
@@ -171,8 +174,9 @@ async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
 
 
 async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(
-    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
+    tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
+    world = SharedWorld(tmp_path)
     check_shared_genesis(world.genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(HashMismatch):
         check_shared_genesis(SharedWorld(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
@@ -268,7 +272,9 @@ async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_
 
 
 @pytest.mark.slow
-async def test_manually_signed_draft_survives_a_revocation(world: SharedWorld) -> None:
+async def test_signed_removal_survives_a_revocation_and_the_removed_party_reports_it(
+    world: SharedWorld, text_snapshot: SnapshotAssertion
+) -> None:
     world["ada"].sign(world.removing("di"))
     revoke(world["bo"])
     await world.rounds(20)
@@ -277,6 +283,7 @@ async def test_manually_signed_draft_survives_a_revocation(world: SharedWorld) -
     await world.rounds()
     assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
     assert [home.waiting() for home in world.parties.values()] == [[]] * 4
+    assert world["di"].condition("Progressing")[1] == text_snapshot
 
 
 @pytest.mark.slow
@@ -359,19 +366,24 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
 
 
 @pytest.mark.slow
-async def test_pending_draft_is_kept_while_listing_the_drafts_times_out(
+async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_without_signatures(
     world: SharedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def silent(_self: SharedClient) -> None:
         raise TimedOut("no answer")
 
     world["ada"].sign(world.removing("di"))
-    await world.rounds(2)
+    await world.rounds()
+    assert all(len(home.waiting()) == 1 for home in world.parties.values())
     (draft,) = world["bo"].waiting()
-    monkeypatch.setattr(SharedClient, "drafts", silent)
-    world["bo"].restart()
-    await world.rounds(2)
+    with monkeypatch.context() as patch:
+        patch.setattr(SharedClient, "drafts", silent)
+        world["bo"].restart()
+        await world.rounds(2)
     assert world["bo"].waiting() == [draft]
+    world.now_ms += DRAFT_LIFETIME_MS
+    await world.rounds(2)
+    assert not any(home.waiting() for home in world.parties.values())
 
 
 @pytest.mark.slow
@@ -402,15 +414,6 @@ async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(
     world["ada"].sign(draft)
     await world.rounds(2)
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
-
-
-@pytest.mark.slow
-async def test_removed_party_reports_its_removal(world: SharedWorld, text_snapshot: SnapshotAssertion) -> None:
-    draft = world.removing("di")
-    for name in ("ada", "bo", "cy"):
-        world[name].sign(draft)
-    await world.rounds()
-    assert world["di"].condition("Progressing")[1] == text_snapshot
 
 
 @pytest.mark.slow
@@ -456,9 +459,7 @@ async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_v
 async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has_not_signed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = SharedWorld(tmp_path, (*FOUR, "eve"))
-    monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
-    await world.rounds(1)
+    world = await start_world(tmp_path, monkeypatch, (*FOUR, "eve"))
     world["ada"].sign(world.removing("eve"))
     await world.rounds(2)
     # Three parties sign eve's rotation automatically, because it affects only her. She submits it without a signature
@@ -516,9 +517,7 @@ async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotatin
 async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = SharedWorld(tmp_path, ("ada", "bo", "cy"))
-    monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
-    await world.rounds(2)
+    world = await start_world(tmp_path, monkeypatch, ("ada", "bo", "cy"))
     new = world.join("new", party("cy"))
     world["ada"].sign(replacing(world, new.card(), "bo"))
     await world.rounds(3)
@@ -540,16 +539,6 @@ async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_ke
     (draft,) = world["cy"].waiting()
     assert draft.document.members[0] == dataclasses.replace(world.chain.current.members[0], weight=2)
     assert world.members["ada-0"] == [2]
-
-
-@pytest.mark.slow
-async def test_draft_with_too_few_signatures_expires(world: SharedWorld) -> None:
-    world["ada"].sign(world.removing("di"))
-    await world.rounds()
-    assert all(len(home.waiting()) == 1 for home in world.parties.values())
-    world.now_ms += DRAFT_LIFETIME_MS
-    await world.rounds(2)
-    assert not any(home.waiting() for home in world.parties.values())
 
 
 @pytest.mark.slow
@@ -587,8 +576,8 @@ async def test_status_reports_the_quorum_across_all_parties(
     assert text == text_snapshot
 
 
-async def test_a_connected_member_is_in_sync_only_if_a_node_reports_that(world: SharedWorld) -> None:
-    status = NodeStatus(sync_state=IN_SYNC, connected_peers=(world.chain.current.members[1].peer_id,))
+def test_a_connected_member_is_in_sync_only_if_a_node_reports_that() -> None:
+    status = NodeStatus(sync_state=IN_SYNC, connected_peers=("peer-of-bo",))
     assert in_step([status]) == []
     members = (MemberSeen(node_id="bo-0", connected=True), MemberSeen(node_id="cy-0", connected=True, in_step=True))
     assert in_step([dataclasses.replace(status, members=members)]) == ["cy-0"]
@@ -615,8 +604,8 @@ async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreach
 
 
 @pytest.mark.slow
-async def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(world: SharedWorld) -> None:
-    present, directory = list(INITIAL_MEMBERS), world.chain.current
+def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(tmp_path: Path) -> None:
+    present, directory = list(INITIAL_MEMBERS), SharedWorld(tmp_path).genesis.directory
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)
     begins = {
         name: [
