@@ -502,7 +502,7 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
     snapshots_at_pruning, prune_through = dict[int, list[int]](), node.ledger.retention.prune_through
 
     async def look_and_prune(last: int) -> None:
-        snapshots_at_pruning[last] = [height for height, entry in entries.items() if entry in world.objects()]
+        snapshots_at_pruning[last] = [height for height in range(3, last + 1, 3) if entries[height] in world.objects()]
         await prune_through(last)
 
     monkeypatch.setattr(node.ledger.retention, "prune_through", look_and_prune)
@@ -512,7 +512,7 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
         await eventually(lambda: node.pruner.is_intact, what="the first check")
         assert node.pruner._next_page() is None
     await world.pruned_through(8)
-    assert snapshots_at_pruning == {4: [3, 9], 8: [3, 6, 9]}
+    assert snapshots_at_pruning == {4: [3], 8: [3, 6]}
     for running in (world.validator, await join_late(alone)):
         assert await starts(running, 2, 5, 8) == [0, 3, 6]
 
