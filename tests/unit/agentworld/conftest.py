@@ -1,9 +1,12 @@
-"""The layouts in which a researcher can keep the same rules."""
+"""Fixtures that save rule scripts, in each layout in which a researcher can keep the same rules."""
 
 from __future__ import annotations
 
 import sys
+import zlib
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -12,7 +15,9 @@ import agentworld
 from agentworld.modules import ScriptSource
 from agentworld.native import read_local_imports
 from agentworld.parameters import set_parameters
+from agentworld_core.ledger import fork_state
 from agentworld_core.world.modules.script_names import file_of
+from tests.unit.agentworld.scripts import save_once
 
 MODULES = {"script": "shop", "flat": "trading", "package": "market.trading"}
 
@@ -46,3 +51,18 @@ def layout(request, tmp_path, monkeypatch):
     yield layout
     for name in (*MODULES.values(), "market", "config", "market.config"):
         sys.modules.pop(name, None)
+
+
+@pytest.fixture(scope="session")
+def save_script(tmp_path_factory):
+    """Return a function that takes the name and the source of a script, and returns its shared file."""
+    return partial(save_once, tmp_path_factory)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forks_without_compression():
+    """Let zlib only store the state of a fork. Compressing the code of its modules would take most of its time."""
+    storing = SimpleNamespace(**vars(zlib) | {"compress": partial(zlib.compress, level=0)})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(fork_state, "zlib", storing)
+        yield

@@ -1,7 +1,5 @@
 """A strict world raises an error for a malformed action, but not for an action that an agent may well choose."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest
@@ -38,9 +36,8 @@ def build(state, action):
 
 
 @pytest.fixture(scope="module", params=[{"fast": True}, pytest.param({}, marks=pytest.mark.slow)], ids=str)
-def create_world(request, tmp_path_factory):
-    (path := tmp_path_factory.mktemp("rules") / "shop.py").write_text(RULES)
-    return lambda **options: World(path, **request.param, **options)
+def create_world(request, save_script):
+    return lambda **options: World(save_script("shop.py", RULES), **request.param, **options)
 
 
 MALFORMED = [

@@ -1,10 +1,6 @@
 """The world's clock, as rules see it."""
 
-from __future__ import annotations
-
-import importlib.util
 from contextvars import ContextVar
-from pathlib import Path
 
 import pytest
 
@@ -13,6 +9,7 @@ from agentworld.debugging import rerun
 from agentworld.testing import call
 from agentworld.world import RuleFailed, World
 from tests.unit.agentworld.pausing import pause
+from tests.unit.agentworld.scripts import create_script_fixture, import_script
 
 pytestmark = pytest.mark.slow
 
@@ -39,11 +36,7 @@ def tick(state, event):
 MODES = [{}, {"fast": True}, {"native": True}]
 
 
-@pytest.fixture(scope="module")
-def rules(tmp_path_factory) -> Path:
-    path = tmp_path_factory.mktemp("clock") / "timer.py"
-    path.write_text(RULES)
-    return path
+rules = create_script_fixture("timer.py", RULES)
 
 
 def read(world: World, ms: int = 0) -> int:
@@ -74,17 +67,15 @@ def test_a_pause_moves_the_time_but_not_the_clock_also_in_a_replay(rules):
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_an_older_world_names_the_upgrade_that_gives_it_a_clock(tmp_path, mode, monkeypatch):
+def test_an_older_world_names_the_upgrade_that_gives_it_a_clock(save_script, mode, monkeypatch):
     monkeypatch.setattr(worlds, "PROTOCOL_VERSION", ContextVar("version", default=7))
-    (tmp_path / "timer.py").write_text(RULES.replace('"joined"] = action.clock_ms', '"joined"] = 0'))
-    world = World(tmp_path / "timer.py", strict=True, **mode)
+    older = save_script("timer.py", RULES.replace('"joined"] = action.clock_ms', '"joined"] = 0'))
+    world = World(older, strict=True, **mode)
     with pytest.raises(RuleFailed, match=r"line 14.*clock_ms needs protocol version 8; set .*spec.governance.rules"):
         read(world)
     assert world.view("ada")["clock_ms"] is None
 
 
-def test_a_test_of_one_rule_sets_the_clock(rules):
-    spec = importlib.util.spec_from_file_location("timer", rules)
-    timer = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(timer)
-    assert (call(timer.read, {}).result, call(timer.read, {}, clock_ms=7).result) == (0, 7)
+def test_a_test_of_one_rule_sets_the_clock(rules, monkeypatch):
+    rule = import_script(rules, monkeypatch)["read"]
+    assert (call(rule, {}).result, call(rule, {}, clock_ms=7).result) == (0, 7)

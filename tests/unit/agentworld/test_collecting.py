@@ -1,7 +1,5 @@
 """Per-step tables of the agents and of the model."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld.experiments import DataCollector
@@ -52,22 +50,17 @@ def test_a_list_is_indexed_by_agent_and_a_plain_value_gets_a_column():
     assert data.agent_table() == [{**START, "agent": 0, "value": 7}, {**START, "agent": 1, "value": 0}]
 
 
-def test_none_adds_no_row_and_a_function_that_returns_nothing_else_is_an_error():
+def test_none_adds_no_row_and_a_table_without_any_value_is_an_error():
     values = [None]
-    data = collect_once(model=lambda _: values[-1], agents=lambda _: values[-1])
-    for table in (data.model_table, data.agent_table):
-        with pytest.raises(ValueError, match=r"has returned None at every collect\(\); check that it has a return"):
-            table()
+    data = DataCollector(World(), model=lambda _: values[-1], agents=lambda _: values[-1])
+    for remedy in (r"call its collect\(\) after each step", r"None at every collect\(\); check that it has a return"):
+        for table in (data.model_table, data.agent_table):
+            with pytest.raises(ValueError, match=remedy):
+                table()
+        data.collect()
     values.append({})
     data.collect()
     assert (data.model_table(), data.agent_table()) == ([START], [])
-
-
-def test_a_collector_that_has_never_collected_has_no_tables():
-    data = DataCollector(World(), model=lambda _: 1, agents=lambda _: [1])
-    for table in (data.model_table, data.agent_table):
-        with pytest.raises(ValueError, match=r"call its collect\(\) after each step"):
-            table()
 
 
 def test_a_field_does_not_hide_a_built_in_column():

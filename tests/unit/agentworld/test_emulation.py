@@ -1,7 +1,5 @@
 """Rules in CPython compute the same values as their modules, in every process and on every version of Python."""
 
-from __future__ import annotations
-
 import ast
 import os
 import random
@@ -116,18 +114,20 @@ def evaluate(path, expressions, **mode):
     return [receipt.results["x"] for receipt in receipts]
 
 
-def assert_same_as_module(folder, expressions, **mode):
+def assert_same_as_module(folder, expressions, modes=("fast",)):
     path = write_script(folder, expressions)
-    results = zip(expressions, evaluate(path, expressions, **mode), evaluate(path, expressions), strict=True)
-    assert [(expression, ours, theirs) for expression, ours, theirs in results if ours != theirs] == []
+    in_module = evaluate(path, expressions)
+    for mode in modes:
+        results = zip(expressions, evaluate(path, expressions, **{mode: True}), in_module, strict=True)
+        assert [(expression, ours, theirs) for expression, ours, theirs in results if ours != theirs] == [], mode
+    return in_module
 
 
 @pytest.mark.parametrize("seed", few_of(range(20), some=2))
 def test_random_expressions_give_the_same_results_as_in_a_module(tmp_path, seed):
     rng = random.Random(seed)
-    assert_same_as_module(
-        tmp_path, [random_expression(rng, kind, grammar=ALL_KINDS) for kind in ALL_KINDS for _ in range(30)], fast=True
-    )
+    expressions = [random_expression(rng, kind, grammar=ALL_KINDS) for kind in ALL_KINDS for _ in range(30)]
+    assert_same_as_module(tmp_path, expressions)
 
 
 def test_math_sums_and_draws_give_the_same_digits_and_errors_as_in_a_module(tmp_path):
@@ -139,7 +139,7 @@ def test_math_sums_and_draws_give_the_same_digits_and_errors_as_in_a_module(tmp_
     for function in [*(f"math.{name}" for name in sorted(binary)), "(lambda x, y: abs(1.0 * x) ** y)"]:
         expressions.append(f"[shown(lambda: {function}(x, y)) for x in NUMBERS[:25] for y in NUMBERS[25:50]]")
         expressions.append(f"[shown(lambda: {function}(x, y)) for x in EDGES for y in EDGES]")
-    assert_same_as_module(tmp_path, [*expressions, *SUMS, *DRAWS], fast=True)
+    assert_same_as_module(tmp_path, [*expressions, *SUMS, *DRAWS])
 
 
 SUMS = [
@@ -194,18 +194,13 @@ EXAMPLES = [
 ]
 
 
-@pytest.mark.parametrize("mode", ["fast", "native"])
-def test_examples_give_the_same_results_as_in_a_module(tmp_path, mode):
-    assert_same_as_module(tmp_path, EXAMPLES, **{mode: True})
-
-
-def test_results_do_not_depend_on_the_hash_seed(tmp_path):
+def test_examples_give_the_same_results_as_in_a_module_whatever_the_hash_seed(tmp_path):
+    expected = assert_same_as_module(tmp_path, EXAMPLES, ("fast", "native"))
     program = f"from {__name__} import *; print(evaluate(sys.argv[1], EXAMPLES, fast=True))"
-    path = write_script(tmp_path, EXAMPLES)
+    command = [sys.executable, "-c", program, tmp_path / "x.py"]
     for hash_seed in ("1", "2"):
         environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(sys.path)}
-        printed = subprocess.check_output([sys.executable, "-c", program, path], env=environment, timeout=300)
-        assert printed.decode().strip() == str(evaluate(path, EXAMPLES, fast=True))
+        assert subprocess.check_output(command, env=environment, timeout=300).decode().strip() == str(expected)
 
 
 UNKNOWABLE = {

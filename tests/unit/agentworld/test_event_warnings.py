@@ -1,7 +1,5 @@
 """Unknown kinds, unknown tables and undelivered events are reported, without false alarms."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -40,6 +38,11 @@ def relay(state, event):
 """
 
 
+@pytest.fixture
+def create_lake(save_script):
+    return lambda imports, call: World(save_script("lake.py", RULE.format(imports=imports, call=call)), native=True)
+
+
 @pytest.mark.parametrize(
     ("imports", "call"),
     [
@@ -48,9 +51,8 @@ def relay(state, event):
         ("import agentworld as aw", 'aw.emit("lake.caught")'),
     ],
 )
-def test_event_from_an_aliased_emit_is_not_reported_as_unknown(tmp_path, imports, call):
-    (tmp_path / "lake.py").write_text(RULE.format(imports=imports, call=call))
-    assert World([tmp_path / "lake.py"], native=True, strict=True).table("lake.caught") == []
+def test_event_from_an_aliased_emit_is_not_reported_as_unknown(create_lake, imports, call):
+    assert create_lake(imports, call).table("lake.caught") == []
 
 
 def test_aliasing_rows_marks_the_table_list_as_incomplete():
@@ -80,10 +82,9 @@ def test_description_lists_every_table_or_marks_the_list_as_incomplete(call, tab
     assert (description["rows"], "more_rows" in description) == (tables, is_incomplete)
 
 
-def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(tmp_path):
+def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(create_lake):
     imports = 'from agentworld import emit, rows\nCAUGHT = "lake.caught"\nNETS = "nets"'
-    (tmp_path / "lake.py").write_text(RULE.format(imports=imports, call="emit(CAUGHT, nets=len(rows(NETS)))"))
-    world = World([tmp_path / "lake.py"], native=True, strict=True)
+    world = create_lake(imports, "emit(CAUGHT, nets=len(rows(NETS)))")
     assert (world.table("lake.caught"), world.rows("lake", "nets")) == ([], {})
     with pytest.raises(NotFound, match=r"did you mean lake\.caught"):
         world.table("lake.cauhgt")
@@ -91,10 +92,9 @@ def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(tmp_path):
         world.rows("lake", "net")
 
 
-def test_impossible_names_are_reported_even_if_the_script_computes_its_kinds(tmp_path):
-    source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
-    (tmp_path / "lake.py").write_text(source)
-    world = World([tmp_path / "lake.py"], native=True, strict=True)
+def test_impossible_names_are_reported_even_if_the_script_computes_its_kinds(create_lake):
+    world = create_lake("from agentworld import emit", 'emit("lake." + action.actor)')
+    assert world.table("lake.ada") == []
     with pytest.raises(NotFound, match=r"did you mean agent\.moved"):
         world.table("agent.move")
     with pytest.raises(NotFound, match=r" nets;.*: none$"):

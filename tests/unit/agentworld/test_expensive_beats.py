@@ -1,7 +1,5 @@
 """An in-process world handles a beat that runs out of fuel in the same way as a validator."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

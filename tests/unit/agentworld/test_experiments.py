@@ -1,7 +1,5 @@
 """Parameter sweeps with ``batch_run``, in one process and on executors."""
 
-from __future__ import annotations
-
 import multiprocessing
 import pickle
 import subprocess
@@ -25,6 +23,12 @@ EXECUTORS = {
     "threads": partial(ThreadPoolExecutor, 4),
     "processes": partial(ProcessPoolExecutor, 2, multiprocessing.get_context("spawn")),
 }
+
+
+@pytest.fixture(scope="module", params=EXECUTORS)
+def executor(request):
+    with EXECUTORS[request.param]() as executor:
+        yield executor
 
 
 def walk(seed, steps, name="ada"):
@@ -56,17 +60,15 @@ def trade(seed, native, price):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", EXECUTORS)
-def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(kind):
+def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(executor):
     choices = {"native": [True, False], "price": [5, 6]}
-    with EXECUTORS[kind]() as executor:
-        with pytest.raises(ActionNotTaken, match="price must be") as error:
-            batch_run(trade, {"native": False, "price": [5, 0, -1]}, executor=executor)
-        assert error.value.code == "denied"
-        assert error.value.__notes__[0].endswith("{'seed': 0, 'native': False, 'price': 0}")
-        assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
-        with pytest.raises(ValueError, match="number_processes"):
-            batch_run(trade, choices, number_processes=2, executor=executor)
+    with pytest.raises(ActionNotTaken, match="price must be") as error:
+        batch_run(trade, {"native": False, "price": [5, 0, -1]}, executor=executor)
+    assert error.value.code == "denied"
+    assert error.value.__notes__[0].endswith("{'seed': 0, 'native': False, 'price': 0}")
+    assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
+    with pytest.raises(ValueError, match="number_processes"):
+        batch_run(trade, choices, number_processes=2, executor=executor)
 
 
 def gamble(seed, mode, baseline=None):
@@ -80,20 +82,13 @@ def gamble(seed, mode, baseline=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", EXECUTORS)
-def test_fast_runs_in_workers_give_the_rows_of_the_kernel(kind):
+def test_fast_runs_in_workers_give_the_rows_of_the_kernel(executor):
     def people(model, mode, **options):
         return [row["people"] for row in batch_run(model, {"mode": mode}, iterations=3, **options)]
 
     real_fork, fast_fork = (partial(gamble, baseline=World([WEALTH], fast=fast)) for fast in (False, True))
-    with EXECUTORS[kind]() as executor:
-        assert people(gamble, ["fast", "unrecorded"], executor=executor) == people(gamble, "kernel") * 2
-        assert people(fast_fork, "fast", executor=executor) == people(real_fork, "kernel")
-
-
-def test_run_can_yield_several_rows():
-    rows = batch_run(lambda seed, most: ({"n": n} for n in range(most)), {"most": range(1, 3)})
-    assert rows == [{"seed": 0, "most": 1, "n": 0}, {"seed": 0, "most": 2, "n": 0}, {"seed": 0, "most": 2, "n": 1}]
+    assert people(gamble, ["fast", "unrecorded"], executor=executor) == people(gamble, "kernel") * 2
+    assert people(fast_fork, "fast", executor=executor) == people(real_fork, "kernel")
 
 
 @pytest.mark.slow
@@ -132,12 +127,9 @@ def test_a_parameter_that_cannot_be_swept_or_given_to_each_run_is_an_error(value
         batch_run(echo, {"value": value})
 
 
-def test_a_sweep_without_iterations_is_an_error():
+def test_no_iterations_and_iterations_that_would_share_a_seed_are_errors():
     with pytest.raises(ValueError, match="iterations"):
         batch_run(echo, {"value": 1}, iterations=0)
-
-
-def test_iterations_that_would_share_a_seed_are_an_error():
     with pytest.raises(ValueError, match="all 2 iterations would use the same seed"):
         batch_run(echo, {"value": 1, "seed": 3}, iterations=2)
 
@@ -157,15 +149,17 @@ def test_all_settings_run_with_one_seed_before_any_runs_with_the_next(seeds, ite
     assert [(row["seed"], row["tax"]) for row in rows] == [(0, 0), (1, 0), (0, 40), (1, 40)]
 
 
-def test_a_generator_can_change_the_dict_that_it_has_yielded():
-    def model(seed):
+def test_a_run_can_yield_several_rows_and_change_the_dict_that_it_has_yielded():
+    def model(seed, most):
         state = {"n": 0, "prices": []}
-        for n in (1, 2):
+        for n in range(most):
             state["n"] = n
             state["prices"].append(n)
             yield state
 
-    assert batch_run(model, {}) == [{"seed": 0, "n": 1, "prices": [1]}, {"seed": 0, "n": 2, "prices": [1, 2]}]
+    assert batch_run(model, {"most": range(1, 3)}) == [
+        {"seed": 0, "most": most, "n": n, "prices": [*range(n + 1)]} for most, n in ((1, 0), (2, 0), (2, 1))
+    ]
 
 
 def test_a_tuple_is_swept_and_a_set_is_swept_in_sorted_order():

@@ -1,7 +1,5 @@
 """An in-process world reports every rule that fails: with an error, or with a warning unless it is strict."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import multiprocessing
@@ -11,14 +9,11 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from gymnasium import spaces
-from mcp import Client
 
 from agentworld.experiments import batch_run
-from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.mcp.server import serving
+from tests.unit.agentworld.scripts import create_script_fixture
 
 POND = """from agentworld import emit, every_beat, on, on_event, remove, rows, start
 
@@ -82,11 +77,7 @@ def place_of(text):
     return f"line {POND[: POND.index(text)].count(chr(10)) + 1}"
 
 
-@pytest.fixture(scope="module")
-def pond(tmp_path_factory):
-    path = tmp_path_factory.mktemp("rules") / "pond.py"
-    path.write_text(POND)
-    return path
+pond = create_script_fixture("pond.py", POND)
 
 
 @pytest.mark.parametrize("native", [True, pytest.param(False, marks=pytest.mark.slow)])
@@ -139,13 +130,9 @@ def test_each_kind_of_rule_and_each_limit_is_reported_with_its_rule(pond, kind, 
         World([pond], fuel_limit=10_000_000).agent("ada").act(kind)
 
 
-def test_failed_rule_warns_in_addition_to_refusing_the_action(pond):
-    ada = World([pond], native=True, strict=False).agent("ada")
+async def test_an_action_that_fails_warns_and_raises_its_own_error_even_if_warnings_are_errors(pond):
     with pytest.warns(RuleFailedWarning, match="ZeroDivisionError"), pytest.raises(ActionNotTaken):
-        ada.act("pond.divide")
-
-
-async def test_refused_action_raises_its_own_error_when_warnings_are_errors(pond):
+        World([pond], native=True, strict=False).agent("ada").act("pond.divide")
     world = World([pond], native=True, strict=False)
     with pytest.raises(ActionNotTaken, match="ZeroDivisionError"):
         world.agent("ada").act("pond.divide")
@@ -217,31 +204,14 @@ def test_error_of_a_run_mentions_an_earlier_rule_failure(pond):
     assert "module pond failed at a beat" in error.value.__notes__[1]
 
 
-class Resting(WorldEnv):
-    def action(self, agent, choice):
-        return None
-
-    def observe(self, agent):
-        return 0
-
-    def rewards(self, events):
-        return {}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("strict", [False, True])
-def test_pettingzoo_reports_failures(pond, strict):
-    space = spaces.Discrete(1)
-    env = Resting([pond], ["ada"], action_space=space, observation_space=space, step_ms=2_000, strict=strict)
-    env.reset(seed=1)
-    with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
-        env.step({"ada": 0})
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 async def test_a_failure_behind_an_mcp_server_reaches_the_program(pond, strict):
     """The model sees the error only as a tool result and would just continue, so the program must be notified too."""
+    from mcp import Client  # a worker process imports this file, and needs no MCP
+
+    from agentworld_client.mcp.server import serving
+
     world = World([pond], native=True, strict=strict)
     with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
         async with world.connect(agent="ada") as ada, serving([ada]) as server, Client(server) as client:

@@ -1,7 +1,5 @@
 """The interface of a fast world. test_fast_equivalence.py compares its results with those of the kernel."""
 
-from __future__ import annotations
-
 import copy
 import gc
 import pickle
@@ -15,6 +13,7 @@ from agentworld.world import RuleFailed, RuleFailedWarning, RunDiffers, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, WrongWorld
 from agentworld_core.world.modules.randomness import MAX_COUNTERS
+from tests.unit.agentworld.scripts import create_script_fixture
 
 SHOP = """
 from agentworld import chance, emit, every_beat, on, refuse, remove, rows, start, view
@@ -77,11 +76,7 @@ def see(state, agent):
 """
 
 
-@pytest.fixture(scope="module")
-def shop(tmp_path_factory):
-    path = tmp_path_factory.mktemp("fast") / "shop.py"
-    path.write_text(SHOP)
-    return path
+shop = create_script_fixture("shop.py", SHOP)
 
 
 @pytest.fixture
@@ -171,15 +166,6 @@ def test_copies_and_forks_are_independent_and_share_their_draws(world):
 
 
 @pytest.mark.slow
-def test_fork_changes_parameters_and_mode(world):
-    world.agent("ada").act("shop.earn", amount=9)
-    assert world.fork("cheap", PRICE=1).agent("ada").act("shop.earn").results == {"shop": 10}
-    signed = world.fork("signed", fast=False)
-    assert signed.agent("ada").act("shop.earn").results == {"shop": 3}
-    assert signed.verify().state_root == signed.state_root
-
-
-@pytest.mark.slow
 async def test_connected_agents_and_handles_share_their_nonces(world):
     handle = world.agent("ada")
     async with world.connect(agent="ada") as ada:
@@ -192,8 +178,12 @@ async def test_connected_agents_and_handles_share_their_nonces(world):
 
 
 @pytest.mark.slow
-def test_archive_of_a_fast_run_can_be_continued_with_its_built_modules(world, tmp_path):
+def test_a_fast_run_continues_with_other_parameters_in_the_kernel_and_from_its_archive(world, tmp_path):
     world.agent("ada").act("shop.earn", amount=5)
+    assert world.fork("cheap", PRICE=1).agent("ada").act("shop.earn").results == {"shop": 6}
+    signed = world.fork("signed", fast=False)
+    assert signed.agent("ada").act("shop.earn").results == {"shop": 2}
+    assert signed.verify().state_root == signed.state_root
     world.export(tmp_path / "run.tar")
     future = World.from_source(tmp_path / "run.tar", fast=True)
     assert future.agent("ada").act("shop.earn").results == {"shop": 2}
@@ -267,12 +257,12 @@ def bid(state, action):
 def see(state, agent):
     return {"bids": state.get("bids", 0) * hasattr(0.5, "hex"), "sum": sum(number % 3 for number in range(WORK))}
 """
+glance = create_script_fixture("glance.py", GLANCE)
 
 
 @pytest.mark.slow
-def test_verify_compares_the_final_views(tmp_path):
-    (path := tmp_path / "glance.py").write_text(GLANCE)
-    world = World(path, fast=True)
+def test_verify_compares_the_final_views(glance):
+    world = World(glance, fast=True)
     ada = world.agent("ada")
     assert world.verify().actions == 1
     ada.act("glance.bid")
@@ -281,9 +271,8 @@ def test_verify_compares_the_final_views(tmp_path):
 
 
 @pytest.mark.slow
-def test_verify_explains_that_a_view_needs_too_much_fuel(tmp_path):
-    (path := tmp_path / "glance.py").write_text(GLANCE)
-    world = World(path, fast=True, fuel_limit=10**10, WORK=200_000)
+def test_verify_explains_that_a_view_needs_too_much_fuel(glance):
+    world = World(glance, fast=True, fuel_limit=10**10, WORK=200_000)
     assert world.agent("ada").view()["failed_views"] == []
     with pytest.raises(RunDiffers, match=r"(?s)view of ada.*out_of_fuel.*line 14.*fuel_limit above 10_000_000_000"):
         world.verify()
@@ -313,7 +302,8 @@ def test_memory_grows_only_if_the_run_is_recorded(shop, record, monkeypatch):
         for number in range(steps):
             actions = [agent.action(kind) for agent in agents for kind in ("shop.earn", "shop.order")]
             world.step([*actions, agents[0].action("agent.move", to=[100 * world.height, 0])], ms=2_000)
-            if number >= steps - 30:  # the cache of rows fills and empties several times in 30 steps
+            # The cache of rows fills and empties several times in 30 steps. A recorded run is largest at its end.
+            if number >= steps - (1 if record else 30):
                 counts.append(count_objects(world))
         return max(counts)
 

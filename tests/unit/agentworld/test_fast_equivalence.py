@@ -3,8 +3,6 @@
 Set FAST_SEEDS=200 to try more scripts.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import pickle

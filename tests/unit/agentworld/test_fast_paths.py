@@ -1,12 +1,11 @@
 """Beats, births, deaths and scans of tables skip the kernel, and give the same results as if they did not."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld.fast.chain import FastChain
 from agentworld.world import RuleFailed, World
 from agentworld_client.errors import ActionNotTaken
+from tests.unit.agentworld.scripts import create_script_fixture
 
 FARM = """
 from agentworld import agent, agents, chance, emit, every_beat, on, refuse, remove, rows, start
@@ -77,11 +76,7 @@ def grow(state):
 """
 
 
-@pytest.fixture(scope="module")
-def farm(tmp_path_factory):
-    path = tmp_path_factory.mktemp("paths") / "farm.py"
-    path.write_text(FARM)
-    return path
+farm = create_script_fixture("farm.py", FARM)
 
 
 def live(world):

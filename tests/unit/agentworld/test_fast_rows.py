@@ -1,7 +1,5 @@
 """A fast world stores and refuses the same values as the kernel, whatever a rule leaves in its rows."""
 
-from __future__ import annotations
-
 import collections
 import enum
 import random
@@ -76,8 +74,8 @@ def stir_rows(path, **mode):
 
 
 @pytest.mark.slow
-def test_rows_are_the_same_as_in_the_kernel(tmp_path):
-    (path := tmp_path / "x.py").write_text(RULES, encoding="utf-8")
+def test_rows_are_the_same_as_in_the_kernel(save_script):
+    path = save_script("x.py", RULES)
     expected = stir_rows(path)
     assert "last row read" in str(expected)
     assert sum(isinstance(result, dict) for result in expected[0]) > 50

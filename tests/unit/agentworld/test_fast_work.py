@@ -1,7 +1,5 @@
 """A fast world does little work for a small step and for a narrow question, and gives the results of a signed one."""
 
-from __future__ import annotations
-
 import copy
 import random
 from unittest.mock import patch
@@ -14,6 +12,7 @@ from agentworld.world import World
 from agentworld_client.events import EventFilter
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.tree import Tree
+from tests.unit.agentworld.scripts import create_script_fixture
 
 MARKET = """
 from typing import Literal
@@ -50,11 +49,7 @@ def clear(state):
 """
 
 
-@pytest.fixture(scope="module")
-def market(tmp_path_factory):
-    path = tmp_path_factory.mktemp("work") / "market.py"
-    path.write_text(MARKET)
-    return path
+market = create_script_fixture("market.py", MARKET)
 
 
 def trade(world, *, steps, per_step=1):

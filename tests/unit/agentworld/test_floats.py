@@ -1,7 +1,5 @@
 """Rules store floats, and get the same values in the kernel, in a native world and in the fast mode."""
 
-from __future__ import annotations
-
 import json
 import lzma
 from pathlib import Path
@@ -11,6 +9,7 @@ import pytest
 from gymnasium import spaces
 from typer.testing import CliRunner
 
+from agentworld.modules import engine
 from agentworld.native import NativeScript
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, World
@@ -21,8 +20,8 @@ from agentworld_client.mcp.tool_schemas import PortableSchema
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.state import FLOATS
-from agentworld_sandbox.sandbox import WasmSandbox
 from agentworld_sandbox.scripts import build_script
+from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.client.mcp.tool_subset import assert_portable
 from tests.unit.core.world.modules.governed import GovernedWorld
 
@@ -68,22 +67,13 @@ def observe(state, agent):
 """
 
 
-@pytest.fixture(scope="module")
-def script(tmp_path_factory):
-    path = tmp_path_factory.mktemp("rules") / "sea.py"
-    path.write_text(RULES, encoding="utf-8")
-    return path
+script = create_script_fixture("sea.py", RULES)
 
 
-@pytest.fixture(scope="module", params=[{}, {"native": True}, {"fast": True}], ids=["kernel", "native", "fast"])
-def template(request, script):
-    world = World(script, strict=True, **request.param)
-    world.agent("ada")
-    return world
-
-
-@pytest.fixture
-def world(template):
+@pytest.fixture(params=[{}, {"native": True}, {"fast": True}], ids=["kernel", "native", "fast"])
+def world(request, script):
+    template = World(script, strict=True, **request.param)
+    template.agent("ada")
     return template.fork("run")
 
 
@@ -97,11 +87,8 @@ def test_floats_are_kept_in_the_state_rows_events_results_and_views(world):
     assert world.module_state("sea")["wind"] == world.view("ada")["views"]["sea"] == 0.25 + 0.1 / 3
     assert repr(world.rows("sea", "boats")) == "{'ada': {'speed': 0.1, 'zero': 0.0}}"
     assert [event.data["speed"] for event in world.events(kind="sea.sailed")] == [0.1]
-    world.verify()
-
-
-def test_one_and_one_point_zero_are_different_stored_values(world):
-    for value in (1.0, 1, 1.0):
+    assert result_of(world, "sea.sail", speed=np.float32(0.5), drag=np.float64(0.1)) == "[0.5, 0.1, 1]"
+    for value in (1.0, 1, 1.0):  # these are different stored values
         world.agent("ada").act("sea.store", value=value)
         assert repr(world.module_state("sea")["one"]) == repr(world.rows("sea", "boats")["any"]) == repr(value)
     world.verify()
@@ -121,17 +108,11 @@ def test_a_float_field_takes_an_integer_but_an_int_field_takes_no_float(world):
         result_of(world, "sea.sail", speed=True)
 
 
-@pytest.mark.parametrize(
-    ("place", "text", "path"),
-    [("state", "nan", "bad"), ("row", "inf", "bad"), ("event", "-inf", "bad"), ("result", "nan", "result")],
-)
-def test_nan_and_infinity_are_refused_with_their_place(world, place, text, path):
-    with pytest.raises(RuleFailed, match=rf"{path}\.x\.0: a float that is kept must be finite, not {text}"):
-        world.agent("ada").act("sea.spoil", place=place, text=text)
-
-
-def test_numpy_floats_are_converted(world):
-    assert result_of(world, "sea.sail", speed=np.float32(0.5), drag=np.float64(0.1)) == "[0.5, 0.1, 1]"
+def test_nan_and_infinity_are_refused_with_their_place(world):
+    for place, text in {"state": "nan", "row": "inf", "event": "-inf", "result": "nan"}.items():
+        path = "result" if place == "result" else "bad"
+        with pytest.raises(RuleFailed, match=rf"{path}\.x\.0: a float that is kept must be finite, not {text}"):
+            world.agent("ada").act("sea.spoil", place=place, text=text)
 
 
 def test_a_box_action_is_passed_on_as_it_is(script):
@@ -175,7 +156,7 @@ HALVING = 'from agentworld import on\n@on("sea.halve")\ndef halve(state, action)
 @pytest.mark.parametrize("rules", [FLOATS - 1, FLOATS])
 def test_a_new_module_keeps_no_floats_in_an_old_world(rules):
     code, manifest = build_script("sea.py", HALVING.encode())
-    world = GovernedWorld(rules=rules, sandbox=WasmSandbox())
+    world = GovernedWorld(rules=rules, sandbox=engine())
     world.enter("ada")
     world.put(code)
     world.decide({"register": [manifest], "activate": [{"module_id": "sea", "version": "1.0.0"}]})

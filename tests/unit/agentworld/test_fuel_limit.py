@@ -1,16 +1,15 @@
 """An in-process world has high limits, and names the line and the remedy when a rule exceeds one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
-from agentworld.testing import NativeScript, call
+from agentworld.testing import call
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_cli.app import app
-from agentworld_client.errors import VerificationFailed
+from agentworld_client.errors import ActionNotTaken, VerificationFailed
+from tests.unit.agentworld.scripts import create_script_fixture, import_script
 
 pytestmark = pytest.mark.slow
 
@@ -59,19 +58,16 @@ def count(state, event):
 ON_NODES = 10_000_000
 
 
-@pytest.fixture
-def crowd(tmp_path: Path) -> Path:
-    (tmp_path / "crowd.py").write_text(CROWD)
-    return tmp_path / "crowd.py"
+crowd = create_script_fixture("crowd.py", CROWD)
 
 
-@pytest.mark.parametrize("fast", [False, True])
-def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd: Path, tmp_path: Path, fast: bool) -> None:
-    world = World(crowd, strict=True, fast=fast)
-    world.step(ms=1_000)
-    assert [person["age"] for person in world.rows("crowd", "people").values()] == [1] * 10_000
-    assert len(world.events("crowd.aged")) == 10_000
-    world.verify(tmp_path / "run.tar")
+def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd: Path, tmp_path: Path) -> None:
+    signed, fast = World(crowd, strict=True), World(crowd, strict=True, fast=True)
+    for world in (signed, fast):
+        world.step(ms=1_000)
+        assert [person["age"] for person in world.rows("crowd", "people").values()] == [1] * 10_000
+        assert len(world.events("crowd.aged")) == 10_000
+    assert fast.verify(tmp_path / "run.tar").state_root == signed.state_root
     result = CliRunner().invoke(app, ["verify", "--replay", str(tmp_path / "run.tar")])
     assert result.exit_code == 0, result.output
 
@@ -88,13 +84,13 @@ def test_an_endless_loop_ends_with_its_line(crowd: Path) -> None:
         World(crowd, strict=True).agent("ada").act("crowd.spin")
 
 
-@pytest.mark.parametrize("limit", ["rows", "events", "output"])
-def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd: Path, tmp_path: Path, limit: str) -> None:
+def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd: Path, tmp_path: Path) -> None:
     World(crowd, fuel_limit=ON_NODES).export(tmp_path / "run.tar")
     copy = World.from_source(tmp_path / "run.tar", strict=True)
-    with pytest.raises(RuleFailed, match="raise fuel_limit"):
-        copy.agent("ada").act("crowd.exceed", limit=limit)
-    assert copy.fork("generous", fuel_limit=10**9).agent("ada").act("crowd.exceed", limit=limit).ok
+    for limit in ("rows", "events", "output"):
+        with pytest.raises(RuleFailed, match="raise fuel_limit"):
+            copy.agent("ada").act("crowd.exceed", limit=limit)
+        assert copy.fork("generous", fuel_limit=10**9).agent("ada").act("crowd.exceed", limit=limit).ok
 
 
 @pytest.mark.parametrize(("limit", "remedy"), [("state", "keep large data in rows"), ("row", "split it")])
@@ -113,9 +109,12 @@ def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit
         assert fork.agent("ada").act("crowd.count", up_to=200_000).results == {"crowd": 200_000}
 
 
-def test_a_warning_names_the_line_at_a_beat(crowd: Path) -> None:
+def test_a_lenient_world_names_the_line_at_a_beat_and_the_setting_in_a_refusal(crowd: Path) -> None:
+    world = World(crowd, fuel_limit=ON_NODES, strict=False)
     with pytest.warns(RuleFailedWarning, match=r'(?s)at a beat.*stopped at: File "crowd.py", line 1[3-6], in live'):
-        World(crowd, fuel_limit=ON_NODES, strict=False).step(ms=1_000)
+        world.step(ms=1_000)
+    with pytest.raises(ActionNotTaken, match=r"crowd failed: it needs more than the world's fuel limit of .*: raise"):
+        world.agent("ada").act("crowd.spin")
 
 
 def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tmp_path: Path) -> None:
@@ -126,14 +125,9 @@ def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tm
     assert not (tmp_path / "run.tar").exists()
 
 
-def test_a_unit_test_shows_the_fuel_and_can_have_the_limit_of_its_world(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "crowd.py").write_text(CROWD)
-    script = NativeScript(tmp_path / "crowd.py").script
-    monkeypatch.setattr("agentworld.script", script)
-    rules = {kind: entries[0][1] for kind, entries in script.actions.items()}
+def test_a_unit_test_shows_the_fuel_and_can_have_the_limit_of_its_world(crowd, monkeypatch):
+    rules = import_script(crowd, monkeypatch)
     with pytest.raises(AssertionError, match="pass it as fuel_limit"):
-        call(rules["crowd.count"], {}, {"up_to": 50_000})
-    assert 10**7 < (call(rules["crowd.count"], {}, {"up_to": 50_000}, fuel_limit=10**8).fuel_used or 0) < 10**8
-    assert len(call(rules["crowd.exceed"], {}, {"limit": "events"}, fuel_limit=10**8).events) == 65
+        call(rules["count"], {}, {"up_to": 50_000})
+    assert 10**7 < (call(rules["count"], {}, {"up_to": 50_000}, fuel_limit=10**8).fuel_used or 0) < 10**8
+    assert len(call(rules["exceed"], {}, {"limit": "events"}, fuel_limit=10**8).events) == 65

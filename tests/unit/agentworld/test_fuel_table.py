@@ -1,7 +1,5 @@
 """The reference's table of the fuel that Python rules use agrees with a measurement."""
 
-from __future__ import annotations
-
 import importlib
 import re
 from pathlib import Path

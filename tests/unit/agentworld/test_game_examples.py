@@ -1,7 +1,5 @@
 """The examples with secrets, the fishery and Werewolf, played through the tools of the MCP server."""
 
-from __future__ import annotations
-
 import re
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -162,13 +160,6 @@ def test_werewolf_ends_when_one_side_has_won_and_then_reveals_the_roles(winner):
     assert world.view(wolves[0])["views"]["werewolf"]["werewolves"] == wolves
 
 
-def test_a_phase_of_werewolf_ends_without_the_players_who_do_not_choose():
-    world = deal(seed=1)
-    world.step(ms=120_000)
-    game = world.module_state("werewolf")
-    assert (game["phase"], game["living"]) == ("day", VILLAGE)
-
-
 def test_werewolf_continues_without_a_player_who_leaves_in_the_middle_of_a_phase():
     world = deal(seed=1)
     roles = world.rows("werewolf", "roles")
@@ -206,23 +197,16 @@ def test_a_view_does_not_change_at_every_beat_because_that_would_end_every_wait(
     assert (after["views"], after["rows"]) == (before["views"], before["rows"])
 
 
-def test_a_phase_of_werewolf_ends_at_the_deadline_in_the_view():
-    world = deal(seed=1)
-    deadline_ms = world.view("ada")["views"]["werewolf"]["deadline_ms"]
-    world.step(ms=deadline_ms - world.clock_ms - 1000)
-    assert world.module_state("werewolf")["phase"] == "night"
-    world.step(ms=1000)
-    assert world.module_state("werewolf")["phase"] == "day"
-
-
-def test_a_pause_takes_no_time_from_a_phase_of_werewolf():
+def test_a_phase_of_werewolf_outlasts_a_pause_warns_of_its_deadline_and_then_ends_without_the_choices():
     world = deal(seed=1)
     before = world.module_state("werewolf")
+    assert world.view("ada")["views"]["werewolf"]["deadline_ms"] == world.clock_ms + 120_000
     pause(world, 600_000)
     assert world.module_state("werewolf") == before
-
-
-def test_the_view_of_werewolf_warns_shortly_before_a_phase_ends():
-    world = deal(seed=1)
     world.step(ms=100_000)
     assert world.view("ada")["views"]["werewolf"]["time_is_short"]
+    world.step(ms=19_000)
+    assert world.module_state("werewolf")["phase"] == "night"
+    world.step(ms=1_000)
+    game = world.module_state("werewolf")
+    assert (game["phase"], game["living"]) == ("day", VILLAGE)

@@ -1,7 +1,5 @@
 """Run the examples in docs/guides/experiments.md and docs/guides/forks.md."""
 
-from __future__ import annotations
-
 import importlib
 import shutil
 import sys
@@ -17,13 +15,13 @@ from tests.readme import ROOT, code_block, code_blocks
 EXPERIMENTS = "docs/guides/experiments.md"
 FORKS = "docs/guides/forks.md"
 GATEWAY = "http://127.0.0.1:8080"
-RULES, FIRST_RUN = code_blocks("Run a simulation", "python", page=EXPERIMENTS)
+RULES, _ = code_blocks("Run a simulation", "python", page=EXPERIMENTS)
 
 
 @pytest.fixture(autouse=True)
-def pond(tmp_path, monkeypatch):
+def pond(tmp_path, monkeypatch, save_script):
     monkeypatch.chdir(tmp_path)
-    Path("pond.py").write_text(RULES)
+    Path("pond.py").symlink_to(save_script("pond.py", RULES))
 
 
 @pytest.fixture
@@ -52,12 +50,6 @@ def run(code):
 
 
 @pytest.mark.slow
-def test_first_example_prints_the_documented_output(capsys):
-    run(FIRST_RUN)
-    assert capsys.readouterr().out == documented_output("Run a simulation")
-
-
-@pytest.mark.slow
 def test_network_example_prints_the_documented_output(capsys):
     rules, script = code_blocks("Start from data", "python", page=EXPERIMENTS)
     Path("virus.py").write_text(rules)
@@ -74,10 +66,19 @@ def test_collector_example_prints_the_documented_tables(capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("heading", ["Test agent programs", "Let agents wait"])
-def test_agents_example_prints_the_documented_output(capsys, heading):
-    run(example(heading))
-    assert capsys.readouterr().out == documented_output(heading)
+@pytest.mark.parametrize(
+    ("heading", "page"),
+    [
+        ("Run a simulation", EXPERIMENTS),
+        ("Test agent programs", EXPERIMENTS),
+        ("Let agents wait", EXPERIMENTS),
+        ("Train agents with reinforcement learning", EXPERIMENTS),
+        ("Fork an in-process world", FORKS),
+    ],
+)
+def test_an_example_prints_the_documented_output(capsys, heading, page):
+    run("\n".join(code for code in code_blocks(heading, "python", page=page) if code != RULES))
+    assert capsys.readouterr().out == documented_output(heading, page)
 
 
 @pytest.mark.slow
@@ -92,12 +93,6 @@ def test_experiment_example_returns_the_documented_results():
     for seed in (0, 1):
         row = {"seed": seed, "fish": 20, **season(seed, 20)}
         assert str(row) in documented_output("Run a parameter sweep")
-
-
-@pytest.mark.slow
-def test_fork_example_prints_the_documented_output(capsys):
-    run(example("Fork an in-process world", FORKS))
-    assert capsys.readouterr().out == documented_output("Fork an in-process world", FORKS)
 
 
 @pytest.mark.slow
@@ -123,9 +118,3 @@ async def test_examples_that_load_the_town_run(town, capsys):
     assert [row["houses"] > 0 for row in names["rows"] if row["policy"] == "trader"] == [True, True]
     with ThreadPoolExecutor(4) as threads:
         assert names["batch_run"](names["run"], names["parameters"], executor=threads) == names["rows"]
-
-
-def test_training_example_prints_the_documented_output(capsys):
-    heading = "Train agents with reinforcement learning"
-    run("\n".join(code_blocks(heading, "python", page=EXPERIMENTS)))
-    assert capsys.readouterr().out == documented_output(heading)

@@ -1,12 +1,9 @@
 """A world can start with rows, which are part of its genesis."""
 
-from __future__ import annotations
-
 import copy
 import json
 import pickle
 from collections import OrderedDict
-from pathlib import Path
 from types import MappingProxyType
 
 import networkx as nx
@@ -19,6 +16,7 @@ from agentworld.world import World
 from agentworld_cli.app import app
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ledger import fork_state
+from tests.unit.agentworld.scripts import create_script_fixture
 
 pytestmark = pytest.mark.slow
 
@@ -38,10 +36,7 @@ def count(state, action):
 """
 
 
-@pytest.fixture(scope="module")
-def virus(tmp_path_factory) -> Path:
-    (path := tmp_path_factory.mktemp("virus") / "virus.py").write_text(VIRUS)
-    return path
+virus = create_script_fixture("virus.py", VIRUS)
 
 
 def ring(size):

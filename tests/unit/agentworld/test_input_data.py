@@ -1,7 +1,5 @@
 """The data of other libraries reaches the rules without loss, or is refused with a remedy that fits."""
 
-from __future__ import annotations
-
 import datetime
 import enum
 import io

@@ -1,7 +1,5 @@
 """Rules that nodes accept also work in an in-process world, however many and large they are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
@@ -17,22 +15,20 @@ RULE = '@on("{0}.go")\ndef go(state, action):\n    return len(TEXT)\n'
 MANY_KINDS = 'for number in range(300):\n    on(f"long.a{number}")(go)\n'
 
 
-def write_script(folder: Path, name: str, *, size: int = 0, more: str = "") -> Path:
-    (path := folder / f"{name}.py").write_text(
-        f"from agentworld import on\nTEXT = '{'x' * size}'\n{RULE.format(name)}{more}"
-    )
-    return path
+def create_script(name: str, *, size: int = 0, more: str = "") -> str:
+    return f"from agentworld import on\nTEXT = '{'x' * size}'\n{RULE.format(name)}{more}"
 
 
 @pytest.mark.parametrize("mode", [{}, {"fast": True}, {"native": True}], ids=["signed", "fast", "native"])
-def test_a_world_takes_ten_scripts(tmp_path: Path, mode: dict[str, bool]) -> None:
-    world = World([write_script(tmp_path, f"part{number}") for number in range(10)], strict=True, **mode)
+def test_a_world_takes_ten_scripts(save_script, mode):
+    world = World([save_script(f"part{n}.py", create_script(f"part{n}")) for n in range(10)], strict=True, **mode)
     assert world.agent("ada").act("part9.go").results == {"part9": 0}
     assert world.verify().actions == 2
 
 
 def test_a_module_of_3_mib_works_in_archives_forks_and_the_debugger(tmp_path: Path) -> None:
-    script, archive = write_script(tmp_path, "long", size=1_400_000, more=MANY_KINDS), tmp_path / "run.tar"
+    script, archive = tmp_path / "long.py", tmp_path / "run.tar"
+    script.write_text(create_script("long", size=1_400_000, more=MANY_KINDS))
     world = World(script, strict=True)
     world.agent("ada").act("long.a299")
     world.export(archive)
@@ -49,10 +45,6 @@ def test_a_module_of_3_mib_works_in_archives_forks_and_the_debugger(tmp_path: Pa
 @pytest.mark.parametrize(
     ("size", "more", "message"), [(300_000, "", "917504 bytes together"), (0, MANY_KINDS, "0 to 16 items")]
 )
-def test_version_7_keeps_its_limits(tmp_path: Path, size: int, more: str, message: str) -> None:
-    token = PROTOCOL_VERSION.set(7)
-    try:
-        with pytest.raises(InvalidField, match=message):
-            World(write_script(tmp_path, "long", size=size, more=more))
-    finally:
-        PROTOCOL_VERSION.reset(token)
+def test_version_7_keeps_its_limits(save_script, size, more, message):
+    with PROTOCOL_VERSION.set(7), pytest.raises(InvalidField, match=message):
+        World(save_script("long.py", create_script("long", size=size, more=more)))

@@ -1,7 +1,5 @@
 """With default settings, the kernel verifies the large runs of the fast mode."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Agents that leave or are removed, as seen by Python rules, rule tests and agent programs."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 
@@ -17,6 +15,7 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import Unauthorized
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import rekey_payload
+from tests.unit.agentworld.scripts import create_script_fixture
 
 TOWN = """
 from agentworld import agent, agents, every_beat, near, on, on_event, refuse, remove, rows
@@ -60,10 +59,7 @@ def forget(state, event):
 """
 
 
-@pytest.fixture(scope="module")
-def town(tmp_path_factory):
-    (path := tmp_path_factory.mktemp("rules") / "town.py").write_text(TOWN)
-    return path
+town = create_script_fixture("town.py", TOWN)
 
 
 @pytest.mark.slow
@@ -169,9 +165,8 @@ def roll(state, action):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fast", [False, True])
-def test_a_key_change_neither_reaches_the_rules_nor_changes_the_random_numbers(tmp_path, fast):
-    (script := tmp_path / "dice.py").write_text(DICE)
-    plain, changed = (World(script, seed=1, fast=fast) for _ in range(2))
+def test_a_key_change_neither_reaches_the_rules_nor_changes_the_random_numbers(save_script, fast):
+    plain, changed = (World(save_script("dice.py", DICE), seed=1, fast=fast) for _ in range(2))
     ada, new_key = changed.agent("ada"), Ed25519Signer(bytes(range(32)))
     expected = [plain.agent("ada").act("dice.roll").results for _ in range(2)]
     first = ada.act("dice.roll").results

@@ -1,5 +1,7 @@
 """The build refuses writes that cannot persist, and no others."""
 
+from itertools import product
+
 import pytest
 
 from agentworld_sandbox import dialect, rewrites
@@ -92,11 +94,16 @@ IMPORTS = {
 }
 
 
-@pytest.mark.parametrize("layout", IMPORTS)
-@pytest.mark.parametrize("name", [*CASES, *MORE_CASES])
+ALL_CASES = CASES | MORE_CASES
+WITH_IMPORTS = [name for name, case in ALL_CASES.items() if "shared" in case or "imported" in case]
+
+
+@pytest.mark.parametrize(
+    ("name", "layout"), [*product(ALL_CASES, ["relative"]), *product(["list", *WITH_IMPORTS], ["flat", "absolute"])]
+)
 def test_exactly_the_lost_writes_are_reported(name, layout):
     folder, imports = IMPORTS[layout]
-    source = create_script([(CASES | MORE_CASES)[name]]).replace(IMPORTS["flat"][1], imports)
+    source = create_script([ALL_CASES[name]]).replace(IMPORTS["flat"][1], imports)
     files = {f"{folder}case.py": source, f"{folder}shared.py": f"{SHARED}from agentworld import rows\nT = rows('t')\n"}
     trees = {
         file: rewrites.parse_adapted(rewrites.adapt(*dialect.parse(file, text.encode())))

@@ -1,13 +1,9 @@
 """A migration runs once, and holds back the module's actions and beat rules until it has finished."""
 
-from __future__ import annotations
-
 import functools
-import runpy
 
 import pytest
 
-import agentworld
 from agentworld import testing
 from agentworld.testing import call
 from agentworld.world import RuleFailed, World
@@ -16,6 +12,7 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.module_files import ModuleFile
+from tests.unit.agentworld.scripts import import_script
 
 pytestmark = pytest.mark.slow
 
@@ -68,12 +65,9 @@ def repair(state, event):
 """
 
 
-@pytest.fixture(scope="module")
-def scripts(tmp_path_factory):
-    paths = [tmp_path_factory.mktemp(version) / "bank.py" for version in ("old", "new")]
-    for path, source in zip(paths, (OLD, NEW), strict=True):
-        path.write_text(source)
-    return paths
+@pytest.fixture
+def scripts(save_script):
+    return [save_script("bank.py", source) for source in (OLD, NEW)]
 
 
 @pytest.fixture(params=[False, True], ids=["sandbox", "native"])
@@ -142,14 +136,8 @@ def test_invalid_migrations_are_rejected_at_build_time():
             build_script("bank.py", NEW.replace(old, new).encode())
 
 
-def import_script(path, source, monkeypatch):
-    monkeypatch.setattr(agentworld, "script", agentworld.Script())
-    path.write_text(source)
-    return runpy.run_path(str(path))
-
-
-def test_call_runs_one_migration_to_completion(tmp_path, monkeypatch):
-    bank = import_script(tmp_path / "bank.py", NEW, monkeypatch)
+def test_call_runs_one_migration_to_completion(scripts, monkeypatch):
+    bank = import_script(scripts[1], monkeypatch)
     accounts = {name: {"gold": 60, "children": 2} for name in "abcde"}
     answer = call(bank["rename"], {"queue": [1]}, rows={"accounts": accounts})
     assert answer.rows == {"accounts": {name: {"coins": 60, "children": 2, "share": 30} for name in "abcde"}}
@@ -157,7 +145,7 @@ def test_call_runs_one_migration_to_completion(tmp_path, monkeypatch):
     assert call(bank["sum_queue"], {"queue": [1, 2, 3]}).state == {"queue": [], "sum": 6}
 
 
-def test_call_sets_parameters_of_a_migration_and_compares_it_with_a_world(tmp_path, monkeypatch):
+def test_call_sets_parameters_of_a_migration_and_compares_it_with_a_world(save_script, monkeypatch):
     source = """\
 from agentworld import migration
 
@@ -175,7 +163,7 @@ def slow(state):
 def endless(state):
     return True
 """
-    bank = import_script(tmp_path / "bank.py", source, monkeypatch)
+    bank = import_script(save_script("bank.py", source), monkeypatch)
     assert call(bank["rate"], {}, RATE=3).state == {"rate": 3}
     with pytest.raises(AssertionError, match=r"^slow\(\) .*out_of_fuel"):
         call(bank["slow"], {})
@@ -223,15 +211,9 @@ def cents(state, key, item):
 RENAME = '@migration("toll", in_new_worlds=False)\ndef toll(state):\n    state["toll"] = state.pop("fee")\n'
 
 
-@pytest.fixture(scope="module")
-def shop(tmp_path_factory):
-    @functools.cache
-    def write(start, migrations=""):
-        path = tmp_path_factory.mktemp("shop") / "shop.py"
-        path.write_text(SHOP.format(start=start, migrations=migrations))
-        return path
-
-    return write
+@pytest.fixture
+def shop(save_script):
+    return lambda start, migrations="": save_script("shop.py", SHOP.format(start=start, migrations=migrations))
 
 
 def read_shop(world):
@@ -278,8 +260,8 @@ def test_a_script_without_a_state_converts_old_rows_in_a_plain_migration(shop):
     assert read_shop(old.fork("new", new)) == [{}, {"cap": 3}]
 
 
-def test_call_runs_a_migration_that_new_worlds_skip(tmp_path, monkeypatch):
-    script = import_script(tmp_path / "shop.py", SHOP.format(start={"fee": 200}, migrations=CENTS), monkeypatch)
+def test_call_runs_a_migration_that_new_worlds_skip(shop, monkeypatch):
+    script = import_script(shop('{"fee": 200}', CENTS), monkeypatch)
     assert call(script["fee"], {"fee": 200}).state == {"fee": 20000}
 
 

@@ -1,7 +1,5 @@
 """The examples wolf-sheep and Boids run, verify in the kernel, and draw their pictures."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

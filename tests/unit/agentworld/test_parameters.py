@@ -1,7 +1,5 @@
 """Parameters override a script's constants, with the same result wherever the script is built or run."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import pickle
@@ -44,6 +42,8 @@ def buy(state, action, count: Annotated[int, range(1, MOST + 1)]):
 def fail(state, action):
     return 1 // (FEE - 20)
 """
+# For tests in which flat files take the same way as a package.
+SCRIPT_OR_PACKAGE = pytest.mark.parametrize("layout", ["script", "package"], indirect=True)
 
 
 @pytest.fixture
@@ -62,9 +62,17 @@ def invoke(*words):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
-def test_parameters_apply_to_derived_values_and_preserve_line_numbers(shop, native):
+def test_parameters_reach_derived_values_forks_and_replays_without_moving_a_line(shop, layout, native):
     world = World([shop], native=native, strict=False, FEE=20, MOST=7, GOODS=("salt",))
-    assert bought(world, 7) == [7, 40, ["salt"]]
+    assert bought(world.fork("anew", [shop])) == [1, 40, ["salt"]]
+    shop.unlink()
+    layout.rules.unlink(missing_ok=True)
+    future = pickle.loads(pickle.dumps(world)).fork("dear", FEE=30)
+    assert (bought(future, 7), bought(world, 7)) == ([7, 60, ["salt"]], [7, 40, ["salt"]])
+    if not native:
+        world.export(archive := shop.with_name("shop.tar"))
+        result = invoke("verify", "--replay", archive)
+        assert (result.exit_code, world.state_root in result.stdout) == (0, True)
     with pytest.raises(ActionNotTaken, match="from 1 to 7, not 8"):
         bought(world, 8)
     with pytest.raises(ActionNotTaken, match=f"line {len(RULES.splitlines())}, in fail"):
@@ -72,28 +80,7 @@ def test_parameters_apply_to_derived_values_and_preserve_line_numbers(shop, nati
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("native", [False, True])
-def test_fork_keeps_parameters_and_does_not_need_the_script_file(shop, layout, native):
-    world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
-    assert bought(world.fork("anew", [shop])) == [1, 40, ["salt"]]
-    shop.unlink()
-    layout.rules.unlink(missing_ok=True)
-    future = pickle.loads(pickle.dumps(world)).fork("dear", FEE=30)
-    assert (bought(future, 7), bought(world, 7)) == ([7, 60, ["salt"]], [7, 40, ["salt"]])
-
-
-@pytest.mark.slow
-def test_replay_with_parameters_does_not_need_the_script_file(shop, layout):
-    world = World([shop], FEE=20, MOST=7, GOODS=("salt",))
-    bought(world, 7)
-    world.export(archive := shop.with_name("shop.tar"))
-    shop.unlink()
-    layout.rules.unlink(missing_ok=True)
-    result = invoke("verify", "--replay", archive)
-    assert (result.exit_code, world.state_root in result.stdout) == (0, True)
-
-
-@pytest.mark.slow
+@SCRIPT_OR_PACKAGE
 def test_parameter_is_set_in_every_script_that_defines_it(shop):
     other = shop.with_name("inn.py")
     other.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
@@ -186,6 +173,7 @@ def test_setting_the_default_value_leaves_the_source_unchanged(layout):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_edited", [False, True])
+@SCRIPT_OR_PACKAGE
 def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(shop, layout, is_edited):
     world = World([shop])
     world.export(one := shop.with_name("one.tar"))
@@ -199,6 +187,7 @@ def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(s
 
 
 @pytest.mark.slow
+@SCRIPT_OR_PACKAGE
 def test_cli_builds_the_same_module_as_the_python_api(shop):
     settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
     assert invoke("module", "build", shop, *settings).exit_code == 0
@@ -211,6 +200,7 @@ def test_cli_builds_the_same_module_as_the_python_api(shop):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_file", [False, True])
+@SCRIPT_OR_PACKAGE
 def test_a_fork_of_the_cli_keeps_the_parameters_that_it_does_not_set(shop, has_file):
     World([shop], MOST=7).export(archive := shop.with_name("shop.tar"))
     words = ["fork", "--as", "dear", "--source", archive, "--data", shop.parent / "dear"]
@@ -226,6 +216,7 @@ def test_a_fork_of_the_cli_keeps_the_parameters_that_it_does_not_set(shop, has_f
     ("setting", "says"),
     [("FEE", "NAME=VALUE"), ("TAX=1", "FEE, MOST, GOODS"), ("FEE=much", "from 0 to 100, not 'much'")],
 )
+@SCRIPT_OR_PACKAGE
 def test_cli_rejects_invalid_parameters(shop, command, setting, says):
     result = invoke(*command, shop, "--set", setting)
     assert (result.exit_code, says in result.stderr) == (1, True), result.output

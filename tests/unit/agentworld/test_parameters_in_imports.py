@@ -1,7 +1,5 @@
 """A parameter takes effect in every file that defines it, with flat files and with a package."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import warnings
@@ -46,8 +44,7 @@ def append(script, line):
 
 @pytest.mark.parametrize("mode", [{}, {"fast": True}, {"native": True}], ids=["signed", "fast", "native"])
 def test_a_world_and_its_forks_use_the_value(shop, mode):
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
+    with warnings.catch_warnings(action="error"):
         world = World([shop], strict=True, TAX=20, **mode)
         fork = world.fork("high", TAX=50)
         others = [World([shop], strict=True, TAX=value, MOST=9, **mode) for value in (30, 40)]
@@ -58,10 +55,7 @@ def test_a_world_and_its_forks_use_the_value(shop, mode):
 
 def test_a_unit_test_uses_the_value_for_one_call(shop, layout):
     sell = importlib.import_module(layout.module).sell
-    assert [call(sell, {}, {"count": 7}, TAX=2, MOST=7).result, call(sell, {}, {}).result] == [
-        14,
-        10,
-    ]
+    assert [call(sell, {}, {"count": 7}, TAX=2, MOST=7).result, call(sell, {}, {}).result] == [14, 10]
 
 
 def test_the_cli_and_a_world_module_build_the_same_code(shop):

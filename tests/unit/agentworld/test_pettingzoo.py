@@ -1,7 +1,5 @@
 """The PettingZoo environment, checked with PettingZoo's own conformance tests among others."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import pickle
@@ -16,6 +14,7 @@ from pettingzoo.test import parallel_api_test, parallel_seed_test
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, RuleFailedWarning
 from agentworld_core.errors import InvalidField
+from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.agentworld.test_world import COUNTER
 
 
@@ -122,11 +121,9 @@ class Cards(WorldEnv):
         return {event.data["agent"]: 1.0 for event in events if event.name == "cards.drawn"}
 
 
-@pytest.fixture(scope="module")
-def cards(tmp_path_factory):
-    rules = tmp_path_factory.mktemp("rules") / "cards.py"
-    rules.write_text(CARDS)
-    return partial(Cards, rules)
+@pytest.fixture
+def cards(save_script):
+    return partial(Cards, save_script("cards.py", CARDS))
 
 
 @pytest.mark.slow
@@ -219,10 +216,7 @@ class Race(WorldEnv):
         return [event.data for event in self.world.events("race.won")]
 
 
-@pytest.fixture
-def race(tmp_path):
-    (tmp_path / "race.py").write_text(RACE)
-    return tmp_path / "race.py"
+race = create_script_fixture("race.py", RACE)
 
 
 @pytest.mark.slow
@@ -237,21 +231,19 @@ def test_no_agent_acts_first_more_often_than_the_others(race):
     assert first == winners(Race([race], RUNNERS[::-1]), 1)
 
 
-def test_a_generator_is_not_a_seed(race):
-    with pytest.raises(InvalidField, match="draw one"):
-        Race([race]).reset(seed=random.Random(1))
-
-
 @pytest.mark.slow
-def test_environments_without_a_seed_play_different_episodes(race):
+def test_environments_without_a_seed_play_different_episodes_and_a_generator_is_no_seed(race):
     env = Race([race])
+    with pytest.raises(InvalidField, match="draw one"):
+        env.reset(seed=random.Random(1))
     env.reset()
     assert env.play() != copy.copy(env).play() != Race([race]).play()
     assert copy.copy(env).play() != copy.copy(env).play()
 
 
 @pytest.mark.slow
-def test_every_episode_has_the_parameters_and_the_rules_that_the_environment_was_created_with(race):
+def test_every_episode_has_the_parameters_and_the_rules_that_the_environment_was_created_with(tmp_path):
+    (race := tmp_path / "race.py").write_text(RACE)
     env = Race(str(race), PRIZE=5)
     race.write_text(RACE.replace("prize=PRIZE", "prize=0"))
     assert [win["prize"] for win in pickle.loads(pickle.dumps(env)).play(steps=1)] == [5]

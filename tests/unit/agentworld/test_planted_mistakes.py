@@ -4,8 +4,6 @@ With default settings, each run must end in an error that names the mistake, or 
 neither, so every warning fails the test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 from typing import NamedTuple
@@ -107,37 +105,42 @@ MISTAKES = [
 ]
 
 
-def run(program, rules, directory):
-    """Run a program in a new directory, and return its output."""
-    directory.mkdir()
-    for name, source in {"pond.py": rules, "pond2.py": rules, "virus.py": VIRUS}.items():
-        (directory / name).write_text(source)
-    with contextlib.chdir(directory), contextlib.redirect_stdout(io.StringIO()) as output:
-        exec(compile(program, "program", "exec"), {"__name__": "__main__"})
-    return output.getvalue()
+@pytest.fixture
+def run(tmp_path_factory, save_script):
+    """Return a function that runs a program in a new directory, and returns its output."""
+
+    def run_program(program, rules):
+        directory = tmp_path_factory.mktemp("program")
+        for name, source in {"pond.py": rules, "pond2.py": rules, "virus.py": VIRUS}.items():
+            (directory / name).symlink_to(save_script(name, source))
+        with contextlib.chdir(directory), contextlib.redirect_stdout(io.StringIO()) as output:
+            exec(compile(program, "program", "exec"), {"__name__": "__main__"})
+        return output.getvalue()
+
+    return run_program
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_each_program_works_without_a_mistake(name, tmp_path):
-    assert run(PROGRAMS[name], POND, tmp_path / "intended")
+def test_each_program_works_without_a_mistake(name, run):
+    assert run(PROGRAMS[name], POND)
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: f"{mistake.program}-{mistake.new or mistake.old}")
-def test_a_mistake_in_the_manual_ends_in_an_error_or_in_the_intended_result(mistake, tmp_path):
+def test_a_mistake_in_the_manual_ends_in_an_error_or_in_the_intended_result(mistake, run):
     program = PROGRAMS[mistake.program]
     if mistake.program == "fork" and mistake.rules is POND_WITH_PARAMETERS:
         program = program.replace("seed=7", "seed=7, SHARE=20")
     assert mistake.old in program + mistake.rules, "the manual has changed"
     planted = [text.replace(mistake.old, mistake.new) for text in (program, mistake.rules)]
     if mistake.named is None:
-        assert run(*planted, tmp_path / "planted") == run(program, mistake.rules, tmp_path / "intended")
+        assert run(*planted) == run(program, mistake.rules)
         return
     with pytest.raises(Exception, match=mistake.named) as raised:
-        run(*planted, tmp_path / "planted")
+        run(*planted)
     assert not isinstance(raised.value, Warning)
 
 

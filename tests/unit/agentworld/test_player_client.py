@@ -1,7 +1,5 @@
 """The player API of an in-process world."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

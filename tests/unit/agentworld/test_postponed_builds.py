@@ -1,7 +1,5 @@
 """A fast world builds a script for new parameter values only when it needs the module, and nothing else changes."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 
@@ -10,6 +8,7 @@ import pytest
 import agentworld_sandbox.scripts
 from agentworld.world import World
 from agentworld_core.errors import InvalidField
+from tests.unit.agentworld.scripts import create_script_fixture
 
 pytestmark = pytest.mark.slow
 
@@ -52,11 +51,7 @@ def see(state, agent):
 """
 
 
-@pytest.fixture(scope="module")
-def bank(tmp_path_factory):
-    path = tmp_path_factory.mktemp("postponed") / "bank.py"
-    path.write_text(BANK)
-    return path
+bank = create_script_fixture("bank.py", BANK)
 
 
 @pytest.fixture

@@ -1,9 +1,6 @@
 """Private tables, private events and views: what a player sees, in a built module and in a native run."""
 
-from __future__ import annotations
-
 import asyncio
-import contextvars
 import json
 import re
 from pathlib import Path
@@ -102,10 +99,9 @@ def tell(state, action):
 """
 
 
-def save(folder, name, source):
-    path = folder / f"{name}.py"
-    path.write_text("from agentworld import *\n" + source, encoding="utf-8")
-    return path
+@pytest.fixture(scope="module")
+def save(save_script):
+    return lambda name, source: save_script(f"{name}.py", "from agentworld import *\n" + source)
 
 
 def player_state(world):
@@ -126,8 +122,8 @@ def everything_for(world, agent):
 
 
 @pytest.fixture(scope="module", params=["module", "native"])
-def template(request, tmp_path_factory):
-    world = World(save(tmp_path_factory.mktemp("rules"), "vault", VAULT), native=request.param == "native")
+def template(request, save):
+    world = World(save("vault", VAULT), native=request.param == "native")
     world.agents(["ada", "bob", "dealer"])
     return world
 
@@ -137,9 +133,10 @@ def vault(template):
     return template.fork("game")
 
 
-@pytest.fixture(scope="module")
-def open_template(tmp_path_factory):
-    return World(save(tmp_path_factory.mktemp("rules"), "open", OPEN))
+@pytest.fixture
+def world(save):
+    """A world without secrets."""
+    return World(save("open", OPEN))
 
 
 @pytest.mark.slow
@@ -171,8 +168,8 @@ def test_an_agent_named_like_the_key_of_a_private_row_does_not_get_the_row(vault
 @pytest.mark.slow
 @MODES
 @pytest.mark.parametrize("is_first", [True, False], ids=["registered before the row", "registered after it"])
-def test_without_a_view_no_agent_sees_the_private_row_with_its_name(tmp_path, mode, is_first):
-    world = World(save(tmp_path, "pack", PACK), rows={"pack.wolves": {"initial": {"name": "hidden"}}}, **mode)
+def test_without_a_view_no_agent_sees_the_private_row_with_its_name(save, mode, is_first):
+    world = World(save("pack", PACK), rows={"pack.wolves": {"initial": {"name": "hidden"}}}, **mode)
     if is_first:
         world.agent("deck")
     world.agent("hidden").act("pack.bite", key="deck")
@@ -187,12 +184,12 @@ def test_without_a_view_no_agent_sees_the_private_row_with_its_name(tmp_path, mo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("key", ["wolf", "wolf' and continues at each beat\n" + "\t" * 50])
-def test_a_player_is_not_told_which_row_a_migration_has_reached(tmp_path, key):
-    world = World(save(tmp_path, "pack", PACK))
+def test_a_player_is_not_told_which_row_a_migration_has_reached(save, key):
+    world = World(save("pack", PACK))
     for number in range(3):
         world.agent("ada").act("pack.bite", key=f"{key}{number}")
     migration = '@migration("add hunger", wolves, batch=1)\ndef feed(state, name, row):\n    row["hunger"] = 0\n'
-    fork = world.fork("upgraded", [save(tmp_path, "pack", PACK + migration)])
+    fork = world.fork("upgraded", [save("pack", PACK + migration)])
     fork.step(ms=1000)
     (receipt,) = fork.step([fork.agent("ada").action("pack.bite")])
     assert "wolf" in receipt.message
@@ -210,8 +207,8 @@ def rank(state, action):
 
 @pytest.mark.slow
 @MODES
-def test_a_refusal_names_a_missing_field_only_if_the_name_is_not_from_the_state(tmp_path, mode):
-    world = World(save(tmp_path, "pack", PACK + RANKING), strict=False, **mode)
+def test_a_refusal_names_a_missing_field_only_if_the_name_is_not_from_the_state(save, mode):
+    world = World(save("pack", PACK + RANKING), strict=False, **mode)
     ada, bob = world.agents(["ada", "bob"])
     bob.act("pack.bite")
     receipts = world.step([ada.action("pack.rank"), ada.action("pack.rank", first=1)])
@@ -272,15 +269,15 @@ def test_the_error_of_a_failed_rule_is_hidden_from_the_actor(vault):
     assert "king" not in everything_for(vault, "ada")
 
 
-@pytest.mark.parametrize("recipients", ["bob", None, {"bob": 1}, [["bob"]], ["bob", None], [3, 4]])
-def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(template, recipients):
-    with pytest.raises(RuleFailed, match="to must be a list of agent ids"):
-        template.fork("game", strict=True).agent("ada").act("vault.tell", to=recipients)
+def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(vault):
+    for recipients in ("bob", None, {"bob": 1}, [["bob"]], ["bob", None], [3, 4]):
+        with pytest.raises(RuleFailed, match="to must be a list of agent ids"):
+            vault.agent("ada").act("vault.tell", to=recipients)
 
 
 @pytest.mark.slow
-def test_a_private_table_with_an_empty_name_is_private(tmp_path):
-    world = World(save(tmp_path, "pack", PACK.replace('rows("wolves"', 'rows(""')))
+def test_a_private_table_with_an_empty_name_is_private(save):
+    world = World(save("pack", PACK.replace('rows("wolves"', 'rows(""')))
     for agent in world.agents(["ada", "bob"]):
         agent.act("pack.bite")
     with pytest.raises(NotFound, match="is private"):
@@ -288,9 +285,9 @@ def test_a_private_table_with_an_empty_name_is_private(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_view_hides_the_state_even_if_the_description_is_unreadable(tmp_path):
+def test_a_view_hides_the_state_even_if_the_description_is_unreadable(save):
     too_deep = f'@on("vault.nest")\ndef nest(state, action, items: {"list[" * 13}int{"]" * 13}):\n    pass\n'
-    world = World(save(tmp_path, "vault", VAULT + too_deep))
+    world = World(save("vault", VAULT + too_deep))
     _, bob = world.agents(["ada", "bob"])
     bob.act("vault.deal", player="bob", card="king")
     view = player_state(world).view("ada")
@@ -307,8 +304,8 @@ def test_paging_gets_past_a_row_with_an_empty_key(vault):
     assert [*first["rows"], *rest["rows"]] == ["", "ada", "bob"]
 
 
-def test_a_private_table_must_be_declared_at_the_top_level(template):
-    ada = template.fork("game", strict=True).agent("ada")
+def test_a_private_table_must_be_declared_at_the_top_level(vault):
+    ada = vault.agent("ada")
     assert ada.act("vault.declare", table="hands").results == {"vault": 0}
     with pytest.raises(RuleFailed, match="declare the private table scores at the top level"):
         ada.act("vault.declare", table="scores")
@@ -323,14 +320,13 @@ def test_a_private_table_must_be_declared_at_the_top_level(template):
         ("theirs = rows('hands', 'vault', private=True)\n", "only the script of vault"),
     ],
 )
-def test_the_build_explains_a_mistaken_declaration(tmp_path, source, message):
+def test_the_build_explains_a_mistaken_declaration(save, source, message):
     with pytest.raises(InvalidField, match=message):
-        World(save(tmp_path, "open", OPEN + source))
+        World(save("open", OPEN + source))
 
 
 @pytest.mark.parametrize(("recipients", "is_seen"), [(["cy"], True), (["bob"], False), ([], False)])
-def test_a_list_of_recipients_makes_an_event_private(open_template, recipients, is_seen):
-    world = open_template.fork("game")
+def test_a_list_of_recipients_makes_an_event_private(world, recipients, is_seen):
     ada, *_ = world.agents(["ada", "bob", "cy"])
     ada.act("open.tell", to=recipients)
     assert ("open.told" in json.dumps(events_for(world, "cy"))) == is_seen
@@ -351,10 +347,10 @@ def test_a_stored_event_is_private_only_with_a_list_that_is_no_position():
         'say = emit; say("open.told", to=value)',
     ],
 )
-def test_a_script_without_other_secrets_cannot_publish_an_event_by_a_mistake_in_to(tmp_path, mode, call):
+def test_a_script_without_other_secrets_cannot_publish_an_event_by_a_mistake_in_to(save, mode, call):
     values = '["ada", None, {"ada"}, agent("ada"), [agent("ada")], [None], [1], {"ada": 1}]'
     source = f'@on("open.tell")\ndef tell(state, action, n: int):\n    value = {values}[n]\n    {call}\n'
-    ada = World(save(tmp_path, "open", source), strict=True, **mode).agent("ada")
+    ada = World(save("open", source), strict=True, **mode).agent("ada")
     for number in range(8):
         with pytest.raises(RuleFailed, match=r"to must be a list of agent ids.*rename the field"):
             ada.act("open.tell", n=number)
@@ -362,19 +358,17 @@ def test_a_script_without_other_secrets_cannot_publish_an_event_by_a_mistake_in_
 
 @pytest.mark.slow
 @MODES
-def test_a_recorded_build_that_does_not_check_recipients_keeps_its_results(tmp_path, monkeypatch, mode):
-    path = save(tmp_path, "open", OPEN)
-    source = path.read_bytes().replace(b"import *", b"import emit, on, start")
-    path.write_bytes(source)
+def test_a_recorded_build_that_does_not_check_recipients_keeps_its_results(save_script, monkeypatch, mode):
+    path = save_script("open.py", "from agentworld import emit, on, start\n" + OPEN)
+    source = path.read_bytes()
     current, _ = build_script("open.py", source)
     with monkeypatch.context() as patch:
         patch.setattr(scripts, "may_emit_recipients", lambda _trees: False)
         stored, _ = build_script("open.py", source)
     assert (is_built_differently(stored), is_built_differently(current)) == (True, False)
     assert restore_files(stored) == restore_files(current)
-    context = contextvars.copy_context()
-    context.run(RECORDED_BUILDS.set, (stored,))
-    world = context.run(World, path, strict=True, **mode)
+    with RECORDED_BUILDS.set((stored,)):
+        world = World(path, strict=True, **mode)
     world.agent("ada").act("open.tell", to="bob")
     assert "open.told" in [event.name for event in world.events("open.*", seen_by="ada")]
 
@@ -399,43 +393,42 @@ def confirm(name):
     ],
     ids=["public", "renamed", "no view"],
 )
-def test_a_fork_publishes_secrets_only_with_a_migration_that_says_so(tmp_path, mode, source, problem, name):
-    world = World(save(tmp_path, "pack", PACK + VIEW), **mode)
+def test_a_fork_publishes_secrets_only_with_a_migration_that_says_so(save, mode, source, problem, name):
+    world = World(save("pack", PACK + VIEW), **mode)
     world.agent("ada").act("pack.bite")
     with pytest.raises(InvalidField, match=f'{problem}.*@migration."{name}".'):
-        world.fork("open", [save(tmp_path, "pack", source + confirm("publish wolves-2"))])
-    world.fork("open", [save(tmp_path, "pack", source + confirm(name))])
+        world.fork("open", [save("pack", source + confirm("publish wolves-2"))])
+    world.fork("open", [save("pack", source + confirm(name))])
 
 
 @pytest.mark.slow
 @MODES
-def test_a_parameter_of_a_fork_cannot_publish_a_table(tmp_path, mode):
-    world = World(save(tmp_path, "pack", "SEALED = True\n" + PACK.replace("True", "SEALED")), **mode)
+def test_a_parameter_of_a_fork_cannot_publish_a_table(save, mode):
+    world = World(save("pack", "SEALED = True\n" + PACK.replace("True", "SEALED")), **mode)
     with pytest.raises(InvalidField, match="would make the private table wolves public"):
         world.fork("open", SEALED=False)
 
 
 @pytest.mark.slow
-def test_an_empty_table_can_be_dropped_and_a_confirmation_counts_once(tmp_path):
+def test_an_empty_table_can_be_dropped_and_a_confirmation_counts_once(save):
     used = confirm("publish wolves")
-    world = World(save(tmp_path, "pack", PACK + used))
-    world.fork("renamed", [save(tmp_path, "pack", RENAMED_PACK + used)])
+    world = World(save("pack", PACK + used))
+    world.fork("renamed", [save("pack", RENAMED_PACK + used)])
     with pytest.raises(InvalidField, match="publish wolves 2"):
-        world.fork("open", [save(tmp_path, "pack", PUBLIC_PACK + used)])
-    world.fork("open", [save(tmp_path, "pack", PUBLIC_PACK + used + confirm("publish wolves 2"))])
+        world.fork("open", [save("pack", PUBLIC_PACK + used)])
+    world.fork("open", [save("pack", PUBLIC_PACK + used + confirm("publish wolves 2"))])
 
 
 @pytest.mark.slow
-def test_the_fork_command_does_not_publish_a_table(tmp_path):
-    World(save(tmp_path, "pack", PACK)).export(tmp_path / "pack.tar")
-    files = ["--source", tmp_path / "pack.tar", "--module", save(tmp_path, "pack", PUBLIC_PACK)]
+def test_the_fork_command_does_not_publish_a_table(save, tmp_path):
+    World(save("pack", PACK)).export(tmp_path / "pack.tar")
+    files = ["--source", tmp_path / "pack.tar", "--module", save("pack", PUBLIC_PACK)]
     result = CliRunner().invoke(app, ["fork", "--as", "open", "--data", str(tmp_path / "open"), *map(str, files)])
     assert result.exit_code != 0
     assert "private table wolves" in " ".join(result.output.split())
 
 
-def test_without_a_view_the_state_the_map_and_the_objects_are_public(open_template):
-    world = open_template.fork("game")
+def test_without_a_view_the_state_the_map_and_the_objects_are_public(world):
     ada, bob = world.agents(["ada", "bob"])
     bob.act("object.create", object_id="lamp", data=1)
     bob.act("object.create", object_id="record-bob", data="the hash of a transcript")
@@ -453,8 +446,7 @@ def test_without_a_view_the_state_the_map_and_the_objects_are_public(open_templa
     assert state.rows("bob", "seals", prefix="lamp")["rows"] == {}
 
 
-def test_the_nearest_agents_of_a_crowd_come_from_the_spatial_index(open_template):
-    world = open_template.fork("game")
+def test_the_nearest_agents_of_a_crowd_come_from_the_spatial_index(world):
     world.agents([f"far-{number}" for number in range(300)], 1000, 1000)
     world.agents(["ada"], 15, 15)
     world.agents(["bob"], 17, 15)
@@ -541,9 +533,8 @@ def test_every_event_that_may_have_recipients_counts_as_a_secret(call, parts):
 
 
 @pytest.mark.slow
-def test_a_long_list_of_plain_items_is_checked_within_the_fuel(tmp_path):
-    rules = tmp_path / "sums.py"
-    rules.write_text('from agentworld import on\n@on("sums.add")\ndef add(state, action, ys: list[int]):\n    pass\n')
+def test_a_long_list_of_plain_items_is_checked_within_the_fuel(save):
+    rules = save("sums", '@on("sums.add")\ndef add(state, action, ys: list[int]):\n    pass\n')
     ada = World(rules, strict=False, fuel_limit=10_000_000).agent("ada")
     ada.act("sums.add", ys=[1] * 1000)
     with pytest.raises(ActionNotTaken, match="ys must be a list, each a whole number"):

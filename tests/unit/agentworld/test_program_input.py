@@ -1,7 +1,5 @@
 """Values and mistakes that are common in programs which drive an in-process world, in both of its modes."""
 
-from __future__ import annotations
-
 import pickle
 
 import numpy as np
@@ -20,17 +18,10 @@ def dose(state, action):
 """
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["kernel", "fast"])
-def template(request, tmp_path_factory):
-    path = tmp_path_factory.mktemp("rules") / "clinic.py"
-    path.write_text(RULES, encoding="utf-8")
-    world = World(path, fast=request.param, fuel_limit=np.int64(10**8))
-    world.agents(np.array(["ada", "bob"]))
-    return world
-
-
-@pytest.fixture
-def world(template):
+@pytest.fixture(params=[False, True], ids=["kernel", "fast"])
+def world(request, save_script):
+    template = World(save_script("clinic.py", RULES), fast=request.param, fuel_limit=np.int64(10**8))
+    template.agents(np.array(["ada", "bob"]))
     return template.fork("run")
 
 

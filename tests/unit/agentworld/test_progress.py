@@ -1,7 +1,5 @@
 """The progress bar of long runs and sweeps: where it appears, and where it stays quiet."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """The examples of published models, compared with real runs of the packages Mesa and axelrod."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import runpy

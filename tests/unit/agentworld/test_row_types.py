@@ -1,7 +1,5 @@
 """Initial rows are checked against the declared type of their table."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path
@@ -44,11 +42,15 @@ CSV = "name,side,worth,greed,age,nickname,note\nada,buyer,90,1,,,new\nbob,seller
 ADA = {"side": "buyer", "worth": 90, "greed": 1, "age": None}
 
 
-@pytest.fixture
-def fair(tmp_path: Path) -> Path:
-    (tmp_path / "model.py").write_text(MODEL)
-    (path := tmp_path / "fair.py").write_text(FAIR)
-    return path
+@pytest.fixture(scope="module")
+def fair(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return write_fair(tmp_path_factory.mktemp("fair"), FAIR)
+
+
+def write_fair(directory: Path, source: str) -> Path:
+    (directory / "model.py").write_text(MODEL)
+    (directory / "fair.py").write_text(source)
+    return directory / "fair.py"
 
 
 def read_csv(text: str) -> dict[str, Any]:
@@ -98,9 +100,9 @@ def test_a_built_module_checks_its_rows_too(fair: Path) -> None:
 
 
 @pytest.mark.slow
-def test_rows_of_an_earlier_shape_are_checked_after_their_migration(fair: Path) -> None:
+def test_rows_of_an_earlier_shape_are_checked_after_their_migration(tmp_path: Path) -> None:
     migration = '@migration("lower", people, in_new_worlds=True)\ndef lower(state, key, row):\n'
-    fair.write_text(f'{FAIR}{migration}    row["side"] = row["side"].lower()\n')
+    fair = write_fair(tmp_path, f'{FAIR}{migration}    row["side"] = row["side"].lower()\n')
     World(fair, fast=True, rows={"fair.people": {"ada": ADA | {"side": "Buyer"}}})
     with pytest.raises(InvalidField, match=r"\['ada'\]: side must be one of buyer, seller, not 'byer'"):
         World(fair, fast=True, rows={"fair.people": {"ada": ADA | {"side": "Byer"}}})

@@ -1,7 +1,5 @@
 """Run the examples in the local quick start and in the guides to writing, testing and deploying rules."""
 
-from __future__ import annotations
-
 import re
 import sys
 import textwrap

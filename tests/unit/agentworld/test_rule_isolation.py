@@ -1,10 +1,9 @@
 """One failing rule of a script does not undo the other rules for the same beat or event."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld.world import World
+from tests.unit.agentworld.scripts import create_script_fixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")]
 
@@ -74,11 +73,7 @@ FAULTS = {
 ONLY_IN_THE_SANDBOX = ("fuel", "memory")
 
 
-@pytest.fixture(scope="module")
-def sky(tmp_path_factory):
-    path = tmp_path_factory.mktemp("sky") / "sky.py"
-    path.write_text(SKY)
-    return path
+sky = create_script_fixture("sky.py", SKY)
 
 
 def run_with_fault(sky, fault, occasion, *, native):

@@ -1,7 +1,5 @@
 """Python rules in an in-process world, and rule tests with ``agentworld.testing.call``."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 
@@ -11,6 +9,7 @@ from agentworld import Refused, comparison, on
 from agentworld.testing import call
 from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
+from tests.unit.agentworld.scripts import create_script_fixture, import_script
 
 LAKE = """
 from agentworld import chance, emit, every_beat, on, refuse, start
@@ -41,11 +40,7 @@ def grow(state):
 """
 
 
-@pytest.fixture(scope="module")
-def rules(tmp_path_factory):
-    file = tmp_path_factory.mktemp("lake") / "Lake.py"
-    file.write_text(LAKE)
-    return file
+rules = create_script_fixture("Lake.py", LAKE)
 
 
 def a_day_at_the_lake(rules, **options):
@@ -59,28 +54,22 @@ def a_day_at_the_lake(rules, **options):
 
 
 @pytest.mark.slow
-def test_python_rules_handle_actions_and_beats(rules):
-    world = a_day_at_the_lake(rules)
-    assert [event.data["beat"] for event in world.events("step.beat")] == [1, 2, 3, 4]
-    assert world.time_ms == BEGINNING_MS + 4_500
-    assert 987 + 2 <= world.module_state("lake")["stock"] <= 987 + 20
-    assert [row["fish"] for row in world.table("lake.caught")] == [10, 1, 2]
-
-
-@pytest.mark.slow
-def test_initial_module_state_is_readable_before_the_first_call(rules, tmp_path):
+def test_initial_module_state_is_readable_before_the_first_call(rules, save_script):
     world = World([rules])
     assert world.module_state("lake") == {"stock": 1_000, "caught": {}}
-    later = tmp_path / "Lake.py"
-    later.write_text(LAKE.replace("1_000", "50"))
+    later = save_script("Lake.py", LAKE.replace("1_000", "50"))
     assert world.fork("later", [later]).module_state("lake")["stock"] == 1_000
     assert World().fork("later", [later]).module_state("lake")["stock"] == 50
 
 
 @pytest.mark.quick
-def test_host_interpreter_and_sandbox_reach_the_same_state(rules, tmp_path):
-    native = a_day_at_the_lake(rules, native=True)
-    assert native.state_root == a_day_at_the_lake(rules).state_root
+def test_rules_handle_actions_and_beats_alike_in_the_sandbox_and_the_host_interpreter(rules, tmp_path):
+    world, native = a_day_at_the_lake(rules), a_day_at_the_lake(rules, native=True)
+    assert [event.data["beat"] for event in world.events("step.beat")] == [1, 2, 3, 4]
+    assert world.time_ms == BEGINNING_MS + 4_500
+    assert 987 + 2 <= world.module_state("lake")["stock"] <= 987 + 20
+    assert [row["fish"] for row in world.table("lake.caught")] == [10, 1, 2]
+    assert native.state_root == world.state_root
     native.export(tmp_path / "run.tar")  # the export replays the run in the sandbox
 
 
@@ -92,15 +81,6 @@ def test_error_of_a_failed_rule_names_its_line(rules, native):
     ada.act("lake.empty")
     with pytest.raises(ActionNotTaken, match="KeyError"):
         ada.act("lake.fish", fish=1)
-
-
-@pytest.mark.slow
-def test_script_is_rebuilt_when_an_imported_file_changes(tmp_path):
-    file, other = tmp_path / "rules.py", tmp_path / "prices.py"
-    file.write_text('from agentworld import on\nfrom prices import BREAD\n@on("x.ask")\ndef ask(_, __): return BREAD\n')
-    for price in (2, 35):
-        other.write_text(f"BREAD = {price}\n")
-        assert World([file]).agent("ada").act("x.ask").results == {"rules": price}
 
 
 @pytest.mark.parametrize("native", [True, False])
@@ -169,11 +149,7 @@ def remember(state, action):
 """
 
 
-@pytest.fixture(scope="module")
-def mistakes(tmp_path_factory):
-    file = tmp_path_factory.mktemp("mistakes") / "rules.py"
-    file.write_text(MISTAKES)
-    return file
+mistakes = create_script_fixture("rules.py", MISTAKES)
 
 
 EXPECTED_ERRORS = {
@@ -222,11 +198,9 @@ def test_global_variables_are_reset_between_calls(mistakes, native):
 
 
 def test_call_does_not_change_the_scripts_global_variables(mistakes, monkeypatch):
-    monkeypatch.syspath_prepend(mistakes.parent)
-    rules = importlib.import_module("rules")
-    del sys.modules["rules"]  # monkeypatch would put it back after the test
-    assert [call(rules.remember, {}).result for _ in range(2)] == [1, 1]
-    assert rules.SEEN == []
+    rules = import_script(mistakes, monkeypatch)
+    assert [call(rules["remember"], {}).result for _ in range(2)] == [1, 1]
+    assert rules["SEEN"] == []
 
 
 DIFFERENT = """

@@ -3,8 +3,6 @@
 The test vectors in docs/reference/modules.md are part of the protocol. Never change them to make a test pass.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import struct
@@ -18,6 +16,7 @@ from agentworld.world import World
 from agentworld_cli.genesis_options import genesis_fields
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.resources import parse_manifest
+from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.core.manifests.samples import manifest
 
 pytestmark = pytest.mark.slow
@@ -79,10 +78,7 @@ def published_vectors() -> list[list[str]]:
     return [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in lines]
 
 
-def write_dice(folder: Path, source: str = DICE) -> Path:
-    folder.mkdir(exist_ok=True)
-    (folder / "dice.py").write_text(source)
-    return folder / "dice.py"
+dice = create_script_fixture("dice.py", DICE)
 
 
 def drawn(world: World) -> list[Any]:
@@ -96,8 +92,8 @@ def test_the_published_vectors_follow_from_the_published_description() -> None:
 
 
 @pytest.mark.parametrize("native", [False, True])
-def test_a_script_draws_the_published_vectors(tmp_path: Path, native: bool) -> None:
-    world = World(write_dice(tmp_path), seed=7, native=native, strict=True)
+def test_a_script_draws_the_published_vectors(dice: Path, native: bool) -> None:
+    world = World(dice, seed=7, native=native, strict=True)
     ada = world.agent("ada")
     ada.act("dice.roll")
     ada.act("dice.roll")
@@ -106,13 +102,13 @@ def test_a_script_draws_the_published_vectors(tmp_path: Path, native: bool) -> N
     assert drawn(world) == [row[1:] for row in published_vectors()]
 
 
-def test_only_the_seed_and_the_decisions_change_the_numbers(tmp_path: Path) -> None:
-    plain = World(write_dice(tmp_path), seed=7, strict=True)
+def test_only_the_seed_and_the_decisions_change_the_numbers(dice, save_script):
+    plain = World(dice, seed=7, strict=True)
     ada, bob = plain.agents(["ada", "bob"])
     plain.step([agent.action("dice.roll") for agent in (ada, bob, ada)], ms=2_000)
 
     edited = DICE.replace("Dice.", "Fair dice.").replace("def draw():\n", 'def draw():\n    emit("dice.rattled")\n')
-    noisy = World(write_dice(tmp_path / "edited", edited), seed=7, name="noisy", strict=True)
+    noisy = World(save_script("dice.py", edited), seed=7, name="noisy", strict=True)
     ada, bob = noisy.agent("ada"), noisy.agent("bob")
     noisy.step(ms=2_500)
     for number, agent in enumerate((ada, bob, ada)):
@@ -123,13 +119,13 @@ def test_only_the_seed_and_the_decisions_change_the_numbers(tmp_path: Path) -> N
         agent.act("dice.roll")
     assert drawn(noisy) == drawn(plain)
 
-    other = World(write_dice(tmp_path), seed=8)
+    other = World(dice, seed=8)
     other.agent("ada")
     assert drawn(other)[0] != drawn(plain)[0]
 
 
-def test_forks_continue_with_the_numbers_of_their_parent(tmp_path: Path) -> None:
-    world = World(write_dice(tmp_path), seed=7, strict=True)
+def test_forks_continue_with_the_numbers_of_their_parent(dice: Path) -> None:
+    world = World(dice, seed=7, strict=True)
     world.agent("ada").act("dice.roll")
     world.step(ms=1_000)
     earlier = drawn(world)
@@ -141,9 +137,9 @@ def test_forks_continue_with_the_numbers_of_their_parent(tmp_path: Path) -> None
     assert not any(row in earlier for row in drawn(fork))
 
 
-def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_in_a_fast_world(tmp_path: Path) -> None:
+def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_in_a_fast_world(dice: Path) -> None:
     def run(*, fast: bool) -> list[Any]:
-        world = World(write_dice(tmp_path), seed=7, strict=True, fast=fast)
+        world = World(dice, seed=7, strict=True, fast=fast)
         ada, bob = world.agents(["ada", "bob"])
         actions = [agent.action("dice.risk") for agent in (ada, bob) * 10]
         actions += [bob.action("agent.leave"), bob.action("dice.risk"), bob.action("agent.register", position=[0, 0])]

@@ -1,7 +1,5 @@
 """``World.from_source`` forks an existing world in-process and can act as its agents without their keys."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import errno
@@ -9,28 +7,22 @@ import json
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from agentworld import world as worlds
 from agentworld.debugging import rerun
 from agentworld.world import World
-from agentworld_cli.app import app
 from agentworld_client.errors import GatewayError, VerificationFailed
 from agentworld_client.keys import generate
 from agentworld_client.submit import Agent
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthorized
 from agentworld_util.os_errors import SystemRefused
+from tests.unit.agentworld.test_parameters import invoke
+from tests.unit.agentworld.test_world import COUNTER
 
-COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 ROOT_LABEL = "state root"
 KEY = generate()
-
-
-def invoke(*words):
-    return CliRunner().invoke(app, [str(word) for word in words])
 
 
 def added(world, by, name="ada"):

@@ -1,7 +1,5 @@
 """A rule gets back what it has stored, with its types and its order, in every kind of in-process world."""
 
-from __future__ import annotations
-
 import copy
 from contextvars import ContextVar
 
@@ -152,7 +150,14 @@ def test_a_migration_changes_start_if_it_reorders_it_or_replaces_a_tuple(after, 
 
 SUBCLASSES = """
 from collections import Counter, OrderedDict, defaultdict, namedtuple
+from typing import TypedDict
 from agentworld import emit, on, rows
+
+class Account(TypedDict):
+    gold: int
+
+class Savings(Account):
+    at: tuple
 
 class Names(list):
     pass
@@ -174,13 +179,19 @@ def store(state, action, name: str, place: str):
 def send(state, action, name: str):
     emit("odd.sent", it=create(name))
     return create(name)
+
+@on("odd.open")
+def open_account(state, action):
+    state["own"] = rows("accounts")["ada"] = Savings(gold=1, at=(1, 2))
+    return type(Account(gold=1)) is dict
 """
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_subclass_cannot_be_stored_but_can_be_sent(tmp_path, mode):
-    (tmp_path / "odd.py").write_text(SUBCLASSES, encoding="utf-8")
-    world = World(tmp_path / "odd.py", strict=True, **MODES[mode])
+def test_a_typed_dict_can_be_stored_but_a_subclass_can_only_be_sent(save_script, mode):
+    world = World(save_script("odd.py", SUBCLASSES), strict=True, **MODES[mode])
+    assert world.agent("ada").act("odd.open").results == {"odd": True}
+    assert world.rows("odd", "accounts")["ada"] == world.module_state("odd")["own"] == {"gold": 1, "at": (1, 2)}
     for name in ("Counter", "OrderedDict", "defaultdict", "Point", "Names"):
         for place in ("state", "row"):
             with pytest.raises(RuleFailed, match=f"TypeError: .*{name}"):
@@ -190,29 +201,3 @@ def test_a_subclass_cannot_be_stored_but_can_be_sent(tmp_path, mode):
         assert repr(world.agent("ada").act("odd.send", name=name).results["odd"]) == expected
         assert repr(world.events("odd.sent")[-1].data["it"]) == expected
     world.verify()
-
-
-TYPED_DICTS = """
-from typing import TypedDict
-from agentworld import on, rows
-
-class Account(TypedDict):
-    gold: int
-
-class Savings(Account):
-    at: tuple
-
-@on("bank.open")
-def open_account(state, action):
-    state["own"] = rows("accounts")["ada"] = Savings(gold=1, at=(1, 2))
-    return type(Account(gold=1)) is dict
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("mode", MODES)
-def test_a_call_of_a_typed_dict_gives_a_plain_dict_that_can_be_stored(tmp_path, mode):
-    (tmp_path / "bank.py").write_text(TYPED_DICTS, encoding="utf-8")
-    world = World(tmp_path / "bank.py", strict=True, **MODES[mode])
-    assert world.agent("ada").act("bank.open").results == {"bank": True}
-    assert world.rows("bank", "accounts")["ada"] == world.module_state("bank")["own"] == {"gold": 1, "at": (1, 2)}

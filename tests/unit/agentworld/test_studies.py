@@ -1,7 +1,5 @@
 """Studies with scripted models: concurrency, failures, budgets, resuming and branching."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json
@@ -199,9 +197,12 @@ def test_an_answer_is_printed_on_one_line_without_control_characters(capsys):
     assert capsys.readouterr().out == "round 1, ada: I roll\\x1b[2J\n"
 
 
-def test_a_finished_study_can_get_more_rounds(study, resume, tmp_path):
-    replace(study, rounds=1).run(tmp_path, Scripted())
-    assert resume(tmp_path) == 3
+def test_a_finished_study_can_get_more_rounds_and_shows_their_cost(study, resume, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    replace(study, rounds=1).run(tmp_path, Scripted(), prices=PRICES)
+    assert "960 tokens, cost 1.5000" in capsys.readouterr().err
+    assert resume(tmp_path, prices=PRICES) == 3
+    assert "1,920 tokens, cost 3.0000" in capsys.readouterr().err
 
 
 def test_another_study_is_refused_without_a_request_or_a_write(study, recorded):
@@ -244,12 +245,6 @@ def test_a_branch_pays_only_for_its_own_rounds_and_keeps_the_random_numbers(stud
         with pytest.raises(InvalidField, match=message):
             changed.branch(recorded, tmp_path / name, model, from_round=number)
     assert files_of(recorded) == before
-
-
-def test_a_terminal_shows_the_cost(study, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    study.run(tmp_path, Scripted(), prices=PRICES)
-    assert "1,920 tokens, cost 3.0000" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,5 @@
 """A study that is run again with a change keeps its finished result."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import shutil

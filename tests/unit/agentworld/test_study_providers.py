@@ -1,7 +1,5 @@
 """Studies get past the habits and rejections of providers, and do not depend on the process or its environment."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

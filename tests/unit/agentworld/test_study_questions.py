@@ -1,7 +1,5 @@
 """The news that a study shows, the turns that it skips, and the answers that it keeps after a change."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

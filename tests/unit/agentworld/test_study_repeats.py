@@ -1,7 +1,5 @@
 """A study stores the history in its prompts once, and returns whole requests."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

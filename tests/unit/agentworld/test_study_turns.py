@@ -1,7 +1,5 @@
 """Reading the turns of a study, with `read_turns` and with `agentworld transcripts`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A sweep fails if its seed or a swept parameter does not take effect."""
 
-from __future__ import annotations
-
 import multiprocessing
 import random
 from concurrent.futures import ProcessPoolExecutor
@@ -23,10 +21,10 @@ def grow(state):
 
 
 @pytest.fixture(autouse=True)
-def rules(tmp_path, monkeypatch):
+def rules(tmp_path, monkeypatch, save_script):
     monkeypatch.chdir(tmp_path)
-    Path("pond.py").write_text(POND)
-    Path("still.py").write_text(POND.replace("chance(1_000_000)", "1").replace("chance, ", ""))
+    Path("pond.py").symlink_to(save_script("pond.py", POND))
+    Path("still.py").symlink_to(save_script("still.py", POND.replace("chance(1_000_000)", "1").replace("chance, ", "")))
 
 
 def measure(world, module="pond"):

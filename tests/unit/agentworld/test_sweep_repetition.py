@@ -1,7 +1,5 @@
 """Before a sweep reuses results, it repeats one run, which reveals a changed input that it cannot observe."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import itertools

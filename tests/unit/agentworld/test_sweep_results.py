@@ -1,7 +1,5 @@
 """Sweeps that keep their finished runs: in a directory, and when other runs fail."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import importlib
@@ -115,9 +113,10 @@ def create_values():
 
 @pytest.mark.slow
 def test_different_values_never_share_a_result_and_equal_values_do():
-    first = [stamps(stamp, {"value": [value]})[0] for value in create_values()]
+    """Two values with the same key would count as replicates, and exchange their results in the reverse order."""
+    first = stamps(stamp, {"value": create_values()})
     assert len(set(first)) == len(first)
-    assert stamps(stamp, {"value": create_values()}) == first
+    assert stamps(stamp, {"value": create_values()[::-1]}) == first[::-1]
 
 
 def test_arguments_of_partial_are_part_of_the_key():
@@ -190,16 +189,18 @@ def test_reused_rows_have_the_types_of_fresh_rows():
 
 
 @pytest.mark.parametrize("damage", ["empty", "cut", "flipped", "other run"])
-def test_a_damaged_or_foreign_file_is_not_read(damage):
+def test_a_damaged_or_foreign_file_is_neither_read_nor_overwritten(damage):
     first = stamps(iterations=2)
     file, other = Path("kept/runs").iterdir()
     data = file.read_bytes()
     flipped = data.replace(first[0], bytes(8)).replace(first[1], bytes(8))
-    file.write_bytes({"empty": b"", "cut": data[:-1], "flipped": flipped, "other run": other.read_bytes()}[damage])
+    damaged = {"empty": b"", "cut": data[:-1], "flipped": flipped, "other run": other.read_bytes()}[damage]
+    file.write_bytes(damaged)
     with pytest.warns(UserWarning, match=f"{file.name} is damaged"):
         second = stamps(iterations=2)
     assert len({*first, *second} - {bytes(8)}) == 3
     assert stamps(iterations=2) == second
+    assert [former.read_bytes() for former in Path("kept/runs").glob("*.former-*")] == [damaged]
 
 
 def test_an_unusable_directory_is_reported_before_any_run():
@@ -454,12 +455,3 @@ def test_a_repeated_run_keeps_each_former_result_with_other_rows_once(capsys, te
         assert sorted(rows[0]["answer"] for rows in read_former_rows()) == [*former]
     assert len([*Path("kept/runs").glob("*.run")]) == 1
     assert capsys.readouterr().err.splitlines()[-1] == text_snapshot
-
-
-def test_a_result_that_cannot_be_loaded_is_not_overwritten():
-    sweep()
-    (file,) = Path("kept/runs").iterdir()
-    file.write_bytes(damaged := file.read_bytes()[:-1])
-    with pytest.warns(UserWarning, match="is damaged"):
-        sweep()
-    assert [former.read_bytes() for former in Path("kept/runs").glob("*.former-*")] == [damaged]

@@ -1,7 +1,5 @@
 """Tables for data analysis: no value is lost, earlier heights can be read, and a typo is reported."""
 
-from __future__ import annotations
-
 import pickle
 
 import numpy as np
@@ -14,6 +12,7 @@ from agentworld_cli.app import app
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_util.columns import merge_columns
+from tests.unit.agentworld.scripts import create_script_fixture
 
 GARDEN = """from agentworld import emit, on, rows
 
@@ -37,11 +36,7 @@ def burn(state, action):
 """
 
 
-@pytest.fixture(scope="module")
-def garden(tmp_path_factory):
-    path = tmp_path_factory.mktemp("rules") / "garden.py"
-    path.write_text(GARDEN)
-    return path
+garden = create_script_fixture("garden.py", GARDEN)
 
 
 @pytest.fixture
@@ -120,11 +115,6 @@ def test_a_mistyped_event_kind_is_reported(world, method, text_snapshot, monkeyp
         assert str(caught.value) == text_snapshot
     for kind in ("garden.burnt", "garden.b*", "agent.moved"):
         assert getattr(world, method)(kind) == []
-
-
-def test_any_event_kind_is_accepted_if_the_rules_compute_names(tmp_path):
-    (tmp_path / "garden.py").write_text(GARDEN.replace('emit("garden.burnt")', 'emit("garden." + action.actor)'))
-    assert World([tmp_path / "garden.py"], native=True, strict=True).table("garden.ada") == []
 
 
 async def test_reprs_are_readable_and_hide_credentials(world):

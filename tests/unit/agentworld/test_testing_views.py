@@ -1,14 +1,10 @@
 """``agentworld.testing.call`` runs views, and applies the checks of a script with secrets."""
 
-from __future__ import annotations
-
-import runpy
-
 import pytest
 
-import agentworld
 from agentworld.testing import call
 from agentworld.world import World
+from tests.unit.agentworld.scripts import import_script
 
 pytestmark = pytest.mark.slow
 
@@ -36,13 +32,9 @@ def see(lake, agent):
 """
 
 
-@pytest.fixture(scope="module")
-def lake(tmp_path_factory):
-    path = tmp_path_factory.mktemp("lake") / "lake.py"
-    path.write_text(SCRIPT)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(agentworld, "script", agentworld.Script())
-        yield runpy.run_path(str(path))
+@pytest.fixture
+def lake(save_script, monkeypatch):
+    return import_script(save_script("lake.py", SCRIPT), monkeypatch)
 
 
 def test_a_view_returns_the_observation_of_the_actor(lake):
@@ -71,9 +63,10 @@ def test_a_rule_of_a_script_with_secrets_must_address_events_with_a_list(lake):
         call(lake["tell"], {}, {"to": "bob"})
 
 
-def test_a_script_may_consist_of_a_view_alone(tmp_path):
-    path = tmp_path / "fog.py"
-    path.write_text("from agentworld import view\n@view\ndef see(state, agent):\n    return agent.upper()\n")
+def test_a_script_may_consist_of_a_view_alone(save_script):
+    path = save_script(
+        "fog.py", "from agentworld import view\n@view\ndef see(state, agent):\n    return agent.upper()\n"
+    )
     world = World(path, strict=True)
     world.agent("ada")
     assert world.view("ada")["views"] == {"fog": "ADA"}

@@ -1,7 +1,5 @@
 """Worlds in several threads, as under batch_run, do not disturb each other or the rest of the program."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The town example: its programs run, gold is conserved, and the code in its documentation works."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -26,6 +24,7 @@ from tests.unit.cli.commands.test_debug import run_debug
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/getting-started/town-tutorial.md").read_text(encoding="utf-8")
+WITH_LOOKS = [ROOT / "examples/town/town.py", ROOT / "examples/town/looks.py"]
 FEAST, TEST, FORAGE = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
@@ -53,7 +52,7 @@ async def test_season_matches_the_documented_result_and_conserves_gold(town):
 
 @pytest.mark.slow
 async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
-    world, folk = World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000), importlib.import_module("folk")
+    world, folk = World(WITH_LOOKS, fuel_limit=10_000_000), importlib.import_module("folk")
     folk.DICE.seed(1)
     living = asyncio.create_task(folk.main(world.connect))
     for _ in range(300):
@@ -103,16 +102,16 @@ def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
 
 
 @pytest.mark.slow
-async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks(town):
-    async with World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000).connect(agent="ada") as ada:
+async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks():
+    async with World(WITH_LOOKS, fuel_limit=10_000_000).connect(agent="ada") as ada:
         actions = actions_of(await ada.client.description())
     assert actions["town.build"]["description"].startswith("Makes a house")
     assert "news" in actions["town.tell"]["properties"]
 
 
 @pytest.mark.slow
-def test_gold_of_a_departed_agent_goes_to_the_town_chest(town):
-    world = World([town / "town.py", town / "looks.py"], fuel_limit=10_000_000)
+def test_gold_of_a_departed_agent_goes_to_the_town_chest():
+    world = World(WITH_LOOKS, fuel_limit=10_000_000)
     bob, eve = world.agents(["bob", "eve"])
     bob.act("town.sell", goods=bob.act("town.work").results["town"], price=20)
     bob.act("agent.leave")
@@ -121,8 +120,8 @@ def test_gold_of_a_departed_agent_goes_to_the_town_chest(town):
 
 
 @pytest.mark.slow
-def test_buyer_gets_the_cheapest_offer(town):
-    world = World([town / "town.py"], fuel_limit=10_000_000)
+def test_buyer_gets_the_cheapest_offer():
+    world = World(WITH_LOOKS[0], fuel_limit=10_000_000)
     ada, bob, eve = world.agents(["ada", "bob", "eve"])
     for seller, price in ((ada, 100), (bob, 20)):
         goods = seller.act("town.work").results["town"]

@@ -1,7 +1,5 @@
 """A new script or parameter takes effect and changes nothing else, or it is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld.parameter_reach import can_reach

@@ -1,7 +1,5 @@
 """``--set`` parses a value according to the type of its parameter."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld.parameters import Typed

@@ -19,6 +19,7 @@ from agentworld_client.mcp.server import serving
 from agentworld_core.errors import InvalidField, Unsupported
 from agentworld_sandbox import WasmSandbox
 from tests.readme import code_block
+from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import memory_world
@@ -50,11 +51,7 @@ def look(state, agent):
 """
 
 
-@pytest.fixture(scope="module")
-def rules(tmp_path_factory):
-    path = tmp_path_factory.mktemp("waiting") / "market.py"
-    path.write_text(MARKET)
-    return path
+rules = create_script_fixture("market.py", MARKET)
 
 
 @pytest.fixture
@@ -156,11 +153,8 @@ async def test_the_trader_of_the_guide_quotes_until_the_deadline(world):
 
 
 async def test_a_world_without_a_clock_refuses_a_deadline():
-    token = PROTOCOL_VERSION.set(7)
-    try:
+    with PROTOCOL_VERSION.set(7):
         world = World()
-    finally:
-        PROTOCOL_VERSION.reset(token)
     async with world.connect(agent="ada") as ada:
         with pytest.raises(Unsupported, match=r"spec\.governance\.rules"):
             await ada.wait_until(1)

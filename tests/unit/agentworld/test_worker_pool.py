@@ -1,7 +1,5 @@
 """The processes of a sweep survive the loss of a worker, and end with their parent."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

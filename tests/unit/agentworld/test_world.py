@@ -1,7 +1,5 @@
 """An in-process world behaves like a deployed one and runs the same agent programs."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import pickle
@@ -14,6 +12,7 @@ from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound, WrongWorld
+from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_sandbox import WasmSandbox
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
@@ -80,10 +79,10 @@ def test_events_can_be_filtered_and_read_as_a_table():
 
 @pytest.mark.slow
 def test_actions_that_exceed_one_block_spill_into_the_next():
-    world = World()
+    world, count = World(), MAX_ACTIONS_PER_BATCH + 1
     ada = world.agent("ada")
-    receipts = world.step([ada.action("object.create", object_id=f"o{number}", data=0) for number in range(5_000)])
-    assert len(receipts) == 5_000
+    receipts = world.step([ada.action("object.create", object_id=f"o{number}", data=0) for number in range(count)])
+    assert len(receipts) == count
     assert {receipt.height: receipt.ok for receipt in receipts} == {2: True, 3: True}
 
 
@@ -101,13 +100,6 @@ async def run_of_many_agents(seed):
     return world
 
 
-async def test_same_seed_gives_the_same_state_with_concurrent_agents():
-    first, second, other = [await run_of_many_agents(seed) for seed in (7, "7", 8)]
-    assert first.module_state("counter") == [80, 40]
-    assert first.height < 20
-    assert first.state_root == second.state_root != other.state_root
-
-
 async def test_connected_agents_follow_events_and_read_messages():
     world = World([COUNTER])
     async with world.connect(agent="ada") as ada, world.connect(agent="bob") as bob:
@@ -117,6 +109,7 @@ async def test_connected_agents_follow_events_and_read_messages():
         await bob.act("message.send", to="ada", body="hello")
         await bob.act("counter.add", by=4)
         assert (await follower).data["total"] == 4
+        assert [entry["value"]["body"] for entry in await ada.client.state_entries("mail/ada/")] == ["hello"]
         assert (await anext(ada.inbox())).body == "hello"
         assert [event.kind async for event in ada.events(1, kind="agent.*", follow=False)] == ["agent.registered"] * 2
         with pytest.raises(ActionNotTaken, match="use one of"):
@@ -126,13 +119,19 @@ async def test_connected_agents_follow_events_and_read_messages():
             await ada.client.status()
 
 
-async def test_exported_archive_replays_to_the_same_state(tmp_path):
-    world = await run_of_many_agents("7")
-    report = world.export(tmp_path / "run.tar")
-    assert (report.height, report.state_root) == (world.height, world.state_root)
-    with ArchiveSource(tmp_path / "run.tar") as archive:
-        verifier = Verifier(await archive.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
-        assert (await verifier.verify(archive)).state_root == world.state_root
+async def test_concurrent_agents_reach_the_same_state_with_the_same_seed_and_in_a_replay(tmp_path):
+    world, same, other = [await run_of_many_agents(seed) for seed in (7, "7", 8)]
+    assert world.module_state("counter") == [80, 40]
+    assert world.height < 20
+    assert world.state_root == same.state_root != other.state_root
+    fork = World(COUNTER, native=True).fork("other")
+    fork.agent("ada").act("counter.add", by=1)
+    for run in (world, fork):
+        report = run.export(path := tmp_path / f"{run.name}.tar")
+        assert (report.height, report.state_root) == (run.height, run.state_root)
+        with ArchiveSource(path) as archive:
+            verifier = Verifier(await archive.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
+            assert (await verifier.verify(archive)).state_root == run.state_root
 
 
 def test_unreadable_module_is_named_in_the_error(tmp_path):
@@ -173,19 +172,6 @@ def fish(lake, action):
     assert str(caught.value) == text_snapshot
 
 
-async def test_a_fork_is_exported_and_replayed_like_any_world(tmp_path):
-    world = World(COUNTER, native=True)
-    world.agent("ada").act("counter.add", by=5)
-    future = world.fork("other")
-    future.agent("ada").act("counter.add", by=1)
-    future.export(tmp_path / "other.tar")
-    with ArchiveSource(tmp_path / "other.tar") as source:
-        report = await Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache()).verify(
-            source
-        )
-    assert report.state_root == future.state_root
-
-
 LIMPING = """
 from agentworld import on, on_event
 
@@ -202,15 +188,6 @@ def greet(state, event):
 CORRECTED = LIMPING.replace('state["walls"]', "7").replace('state["gifts"]', "None")
 
 
-@pytest.mark.slow
-def test_out_of_fuel_error_suggests_a_remedy(tmp_path):
-    (tmp_path / "sums.py").write_text(
-        "from agentworld import on\n\n@on('sum.up')\ndef up(s, a):\n    sum(range(10**9))\n"
-    )
-    with pytest.raises(ActionNotTaken, match=r"sums failed: it needs more than the world's fuel limit of .*: raise"):
-        World([tmp_path / "sums.py"], fuel_limit=10_000_000, strict=False).agent("ada").act("sum.up")
-
-
 def test_script_file_name_may_be_uppercase(tmp_path):
     (tmp_path / "LAKE.PY").write_text(CORRECTED)
     assert World(tmp_path / "LAKE.PY", native=True).agent("ada").act("agent.move", to=[1, 1]).results == {"lake": 7}
@@ -218,9 +195,8 @@ def test_script_file_name_may_be_uppercase(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
-def test_failed_rule_refuses_the_action_and_reports_its_location(tmp_path, native):
-    (tmp_path / "town.py").write_text(LIMPING)
-    world = World(tmp_path / "town.py", native=native, strict=False)
+def test_failed_rule_refuses_the_action_and_reports_its_location(save_script, native):
+    world = World(save_script("town.py", LIMPING), native=native, strict=False)
     with pytest.warns(RuleFailedWarning, match="in greet"):
         ada = world.agent("ada")
     with pytest.raises(ActionNotTaken, match=r'town failed: File "town.py", line 7, in near: KeyError') as refused:
@@ -233,9 +209,8 @@ def test_failed_rule_refuses_the_action_and_reports_its_location(tmp_path, nativ
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda world: pickle.loads(pickle.dumps(world))])
 @pytest.mark.slow
-def test_copied_world_is_independent_and_reaches_the_same_state(tmp_path, native, copied):
-    (tmp_path / "lake.py").write_text(CORRECTED)
-    world = World(tmp_path / "lake.py", native=native, seed=7)
+def test_copied_world_is_independent_and_reaches_the_same_state(save_script, native, copied):
+    world = World(save_script("lake.py", CORRECTED), native=native, seed=7)
     world.agent("ada")
     other = copied(world)
     world.agent("ada").act("agent.move", to=[1, 1])
@@ -254,13 +229,6 @@ async def test_copied_agent_acts_in_a_copy_of_the_world():
         for someone in (copy.deepcopy(bob), pickle.loads(pickle.dumps(bob))):
             assert (await someone.act("agent.move", to=[1, 1])).height == 3
     assert world.height == 2
-
-
-async def test_connect_accepts_several_agents() -> None:
-    async with World().connect(agents=["ada", "bob"]) as (ada, bob):
-        await asyncio.gather(ada.register(), bob.register())
-        await ada.act("message.send", to="bob", body="hello")
-        assert [entry["value"]["body"] for entry in await bob.client.state_entries("mail/bob/")] == ["hello"]
 
 
 @pytest.mark.slow
