@@ -3,8 +3,6 @@
 Run one seed with `BLOCK_SEED=7 make unit ARGS='-k test_generated_blocks'`, or the first thousand with BLOCK_SEEDS=1000.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os
@@ -48,7 +46,6 @@ from tests.unit.generated.world import (
     SCENARIOS,
     GeneratedBlock,
     Scenario,
-    block_hashes,
     generate_blocks,
     scenario_of,
 )
@@ -104,12 +101,6 @@ def test_every_generated_block_satisfies_the_kernel_invariants(seed: int) -> Non
     # Any one seed may miss a case by chance, so only the seeds of `make test-all` have to reach all of theirs.
     if seed < len(SCENARIOS):
         assert expected_cases(scenario_of(seed)) - set(reached) == set()
-
-
-def test_a_released_protocol_version_produces_the_same_block_hashes_as_the_release() -> None:
-    """Check one pinned seed in `make test`. The slow test of the invariants checks all of them."""
-    seed = PINNED_SEEDS[0]
-    assert block_hashes(seed)[-1] == RELEASED_HASHES[str(seed)]
 
 
 def check_events(block: GeneratedBlock) -> None:

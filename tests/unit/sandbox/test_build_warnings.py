@@ -1,7 +1,5 @@
 """A build refuses or warns of rules that are silently wrong, and is quiet about correct ones."""
 
-from __future__ import annotations
-
 import json
 import re
 import runpy
@@ -33,36 +31,28 @@ def migration(body, arguments='"m"'):
     return rule(f"migration({arguments})", body, "state")
 
 
-def build_findings(script, beside):
+def findings_of(source, beside=None, *, header=HEADER):
     """Return the errors or else the warnings of a build, as ``FILE:LINE: error: TEXT`` and ``FILE:LINE: TEXT``."""
     found = []
     try:
-        build_script("shop.py", script.encode(), beside=beside, report=found.extend)
+        build_script("shop.py", (header + source).encode(), beside=beside, report=found.extend)
     except InvalidField as error:
         return re.sub(r'File "(.*?)", line (\d+):', r"\1:\2: error:", str(error), count=1).split("\nFile ")
     return [str(warning) for warning in found]
 
 
-def findings_of(source, beside=None):
-    return build_findings(HEADER + source, beside)
-
-
-@pytest.fixture(params=["shop.py", "trading.py", "market/trading.py"])
-def rules_file(request):
-    """The file with the rules: the script itself, a file next to it, or a file in a package."""
-    return request.param
-
-
 def findings_in(file, source, folder):
+    """Put the rules into the script itself, a file next to it, or a file in a package."""
     if file == "shop.py":
         return findings_of(source)
     (folder / file).parent.mkdir(exist_ok=True)
     (folder / file).write_text(HEADER + source)
-    return build_findings(f"import {file.removesuffix('.py').replace('/', '.')}\n", folder)
+    return findings_of(f"import {file.removesuffix('.py').replace('/', '.')}\n", folder, header="")
 
 
 BUY = rule('on("shop.buy")', 'emit("shop.sold")')
 SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
+SCRIPT_OR_PACKAGE = pytest.mark.parametrize("file", ["shop.py", "market/trading.py"])
 
 
 @pytest.mark.parametrize(
@@ -86,9 +76,16 @@ SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
         (rule('on_event("till.pay")', "return trigger.actor"), "3: error: .*not events"),
     ],
 )
-def test_a_mistake_is_reported_at_its_line(source, expected, rules_file, tmp_path):
-    (warning,) = findings_in(rules_file, source, tmp_path)
-    assert re.match(f"{rules_file}:{expected}", warning)
+@SCRIPT_OR_PACKAGE
+def test_a_mistake_is_reported_at_its_line(source, expected, file, tmp_path):
+    (warning,) = findings_in(file, source, tmp_path)
+    assert re.match(f"{file}:{expected}", warning)
+
+
+@pytest.mark.parametrize(("source", "line"), [(migration('refuse("no")'), 4), (rule("on(BEAT)"), 3)])
+def test_a_mistake_is_traced_to_a_file_beside_the_script(source, line, tmp_path):
+    (warning,) = findings_in("trading.py", source, tmp_path)
+    assert warning.startswith(f"trading.py:{line}: ")
 
 
 @pytest.mark.parametrize(
@@ -105,8 +102,9 @@ def test_a_mistake_is_reported_at_its_line(source, expected, rules_file, tmp_pat
         rule('on("shop.ring")', "ring()") + 'def ring():\n    emit("shop.ring")\n',
     ],
 )
-def test_no_warning_is_given_without_evidence_of_a_mistake(source, rules_file, tmp_path):
-    assert findings_in(rules_file, source, tmp_path) == []
+@SCRIPT_OR_PACKAGE
+def test_no_warning_is_given_without_evidence_of_a_mistake(source, file, tmp_path):
+    assert findings_in(file, source, tmp_path) == []
 
 
 @pytest.mark.parametrize(

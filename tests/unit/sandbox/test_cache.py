@@ -1,10 +1,8 @@
 """The disk cache of compiled modules. A missing, corrupt or untrusted entry only causes a recompilation."""
 
-from __future__ import annotations
-
 import os
 import stat
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -29,16 +27,14 @@ def use(folder: Path, code: bytes | None = None) -> None:
     assert run(WasmSandbox(folder), code or module(), b"hello").output == b"hello"
 
 
-def test_a_second_sandbox_uses_the_cache_and_gives_the_same_result(tmp_path: Path, compiled: list[str]) -> None:
-    first = run(WasmSandbox(tmp_path / "cache"), module(), b"hello")
-    assert run(WasmSandbox(tmp_path / "cache"), module(), b"hello") == first
+def test_a_second_sandbox_uses_the_cache_while_only_the_owner_has_access(tmp_path: Path, compiled: list[str]) -> None:
+    folder = tmp_path / "deep" / "cache"
+    assert run(WasmSandbox(folder), module(), b"hello") == run(WasmSandbox(folder), module(), b"hello")
     assert compiled == [content_id(module())]
-
-
-def test_the_cache_directory_and_its_files_are_accessible_only_to_the_owner(tmp_path: Path) -> None:
-    use(tmp_path / "deep" / "cache")
-    assert stat.S_IMODE((tmp_path / "deep" / "cache").stat().st_mode) == 0o700
-    assert stat.S_IMODE(only_file(tmp_path / "deep" / "cache").stat().st_mode) == 0o600
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, only_file(folder))] == [0o700, 0o600]
+    folder.chmod(0o770)
+    use(folder)
+    assert (stat.S_IMODE(folder.stat().st_mode), len(compiled)) == (0o700, 2)
 
 
 def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path: Path, compiled: list[str]) -> None:
@@ -120,15 +116,6 @@ def test_a_group_writable_file_a_symlink_or_a_fifo_is_not_loaded(tmp_path: Path,
     assert len(compiled) == 4
 
 
-def test_a_group_writable_directory_is_emptied_and_made_private(tmp_path: Path, compiled: list[str]) -> None:
-    folder = tmp_path / "cache"
-    use(folder)
-    folder.chmod(0o770)
-    use(folder)
-    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-    assert len(compiled) == 2
-
-
 def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: list[str], text_snapshot: SnapshotAssertion
 ) -> None:
@@ -199,16 +186,10 @@ def test_two_sandboxes_can_share_a_cache_directory(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(sandbox_module, "CACHED_MODULES", 1)
     monkeypatch.setattr(sandbox_module, "DISK_CACHE_BYTES", 40_000)
     codes = [module(f"(drop (i32.const {n})) (call $pack (local.get $at) (local.get $len))") for n in range(4)]
-    wrong: list[bytes] = []
 
-    def work() -> None:
+    def work(_: int) -> set[bytes]:
         sandbox = WasmSandbox(tmp_path / "cache")
-        for _ in range(10):
-            wrong.extend(code for code in codes if run(sandbox, code, b"x").output != b"x")
+        return {run(sandbox, code, b"x").output for code in codes * 10}
 
-    threads = [threading.Thread(target=work) for _ in range(2)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert wrong == []
+    with ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(work, range(2))) == [{b"x"}] * 2

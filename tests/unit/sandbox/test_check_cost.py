@@ -1,7 +1,5 @@
 """A dry run may name one artifact 32 times and may be repeated, so each artifact is examined only once."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,14 +1,11 @@
 """A Python rule may allocate much more than its memory, if little of it stays in use."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
 import pytest
 
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
-from agentworld_sandbox.sandbox import WasmSandbox
 from tests.unit.sandbox.test_scripts import CompiledScript, action
 
 pytestmark = pytest.mark.slow
@@ -71,10 +68,10 @@ HOARD = "[[n / 2] for n in range(10**6)]"
 
 
 @pytest.fixture(scope="module")
-def script(sandbox: WasmSandbox) -> CompiledScript:
+def script() -> CompiledScript:
     lines = enumerate([*EXPRESSIONS, HOARD])
     rules = "".join(f"@on('x.r{n}')\ndef r{n}(state, action):\n    return {line}\n" for n, line in lines)
-    return CompiledScript(sandbox, "x.py", f"from agentworld import on\n{HELPERS}\n{rules}".encode())
+    return CompiledScript("x.py", f"from agentworld import on\n{HELPERS}\n{rules}".encode())
 
 
 def call(script: CompiledScript, number: int) -> Any:

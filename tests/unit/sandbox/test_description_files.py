@@ -1,7 +1,5 @@
 """The description file next to a module in C or TypeScript is validated and embedded in the module's code."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

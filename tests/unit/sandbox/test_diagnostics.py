@@ -1,7 +1,5 @@
 """The text of a failed rule, breakpoints, and the build's checks of event kinds."""
 
-from __future__ import annotations
-
 import bdb
 import sys
 

@@ -1,7 +1,5 @@
 """The committed example modules load with their manifests and behave as their sources describe."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil
@@ -56,18 +54,12 @@ class Example:
 
     def call(self, data: bytes) -> Any:
         limits = self.manifest["limits"]
-        result = self.sandbox.call(
-            ModuleCall(
-                artifact=self.manifest["wasm_hash"],
-                entry=self.entry,
-                input=data,
-                limits=CallLimits(
-                    fuel=limits["max_gas"],
-                    memory_bytes=limits["max_mem_bytes"],
-                    output_bytes=limits["max_output_bytes"],
-                ),
-            )
-        )
+        return self._call_entry(self.entry, data, fuel=limits["max_gas"], output_bytes=limits["max_output_bytes"])
+
+    def _call_entry(self, entry: str, data: bytes, **limits: int) -> Any:
+        call_limits = CallLimits(memory_bytes=self.manifest["limits"]["max_mem_bytes"], **limits)
+        call = ModuleCall(artifact=self.manifest["wasm_hash"], entry=entry, input=data, limits=call_limits)
+        result = self.sandbox.call(call)
         self.fuel_used = result.fuel_used
         return decode_value(result.output)
 
@@ -81,12 +73,7 @@ class Example:
         """Call the batch entry and return its outputs."""
         entry = f"{self.entry}_batch"
         self.sandbox.check(self.code, (entry,))
-        limits = CallLimits(fuel=10_000_000, memory_bytes=self.manifest["limits"]["max_mem_bytes"], output_bytes=2**20)
-        result = self.sandbox.call(
-            ModuleCall(artifact=self.manifest["wasm_hash"], entry=entry, input=data, limits=limits)
-        )
-        self.fuel_used = result.fuel_used
-        return cast("list[bytes]", decode_value(result.output))
+        return cast("list[bytes]", self._call_entry(entry, data, fuel=10_000_000, output_bytes=2**20))
 
     def act(self, kind: str, payload: Any, actor: str = "alice") -> list[tuple[str, Any]]:
         """Run an action, store the new state, and return the kind and payload of each emitted event."""
@@ -106,16 +93,11 @@ class Example:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_manifest_matches_the_committed_artifact(sandbox: WasmSandbox, name: str) -> None:
+def test_an_artifact_matches_its_manifest_and_traps_on_a_malformed_input(sandbox: WasmSandbox, name: str) -> None:
     example = Example(sandbox, name)
     assert example.manifest["wasm_hash"] == content_id(example.code)
     assert example.manifest["interface_version"] == "wasm-1"
     assert example.entry in example.manifest["exports"]
-
-
-@pytest.mark.parametrize("name", NAMES)
-def test_a_malformed_input_traps(sandbox: WasmSandbox, name: str) -> None:
-    example = Example(sandbox, name)
     good = example.input("some.kind", {})
     for data in (b"", b"\xff", b"\xa0", good[:-1], good[:40], encode_value({"ctx": {}}), b"\x9b" + b"\xff" * 8):
         with pytest.raises(CallFailed) as caught:
@@ -241,13 +223,22 @@ def decision(sandbox: WasmSandbox, kind: str, payload: Any) -> dict[str, Any]:
     return decided
 
 
-def test_the_gatekeeper_allows_actions_and_sets_their_cost(sandbox: WasmSandbox) -> None:
-    decided = decision(sandbox, "agent.move", {"to": [1000, -1000]})
-    assert (decided["verdict"], decided["cost"]) == ("allow", {"electricity": 1})
-    assert "override_action" not in decided
-    decided = decision(sandbox, "object.create", {"object_id": "chair", "data": {"legs": 4}})
-    assert (decided["verdict"], decided["cost"]) == ("allow", {"hardware": 5})
-    assert decision(sandbox, "mailbox.clear", {"up_to": 3})["cost"] == {}
+@pytest.mark.parametrize(
+    ("kind", "payload", "cost"),
+    [
+        ("agent.move", {"to": [1000, -1000]}, {"electricity": 1}),
+        ("object.create", {"object_id": "chair", "data": {"legs": 4}}, {"hardware": 5}),
+        ("mailbox.clear", {"up_to": 3}, {}),
+        ("message.send", {"to": "bob", "body": ""}, {}),
+        ("message.send", {"to": "bob", "body": "x"}, {"data": 1}),
+        ("message.send", {"to": "bob", "body": "x" * 64}, {"data": 1}),
+        ("message.send", {"to": "bob", "body": "ü" * 33}, {"data": 2}),
+        ("message.send", {"to": "bob", "body": "x" * 280}, {"data": 5}),
+    ],
+)
+def test_the_gatekeeper_allows_actions_and_sets_their_cost(sandbox, kind, payload, cost):
+    decided = decision(sandbox, kind, payload)
+    assert (decided["verdict"], decided["cost"], "override_action" in decided) == ("allow", cost, False)
 
 
 def test_the_gatekeeper_clamps_a_move_to_the_border(sandbox: WasmSandbox) -> None:
@@ -256,24 +247,9 @@ def test_the_gatekeeper_clamps_a_move_to_the_border(sandbox: WasmSandbox) -> Non
     assert decided["override_action"] == {"kind": "agent.move", "payload": {"to": [1000, -1000]}}
 
 
-@pytest.mark.parametrize(
-    ("body", "cost"),
-    [("", {}), ("x", {"data": 1}), ("x" * 64, {"data": 1}), ("ü" * 33, {"data": 2}), ("x" * 280, {"data": 5})],
-)
-def test_the_gatekeeper_charges_a_message_by_its_size_in_bytes(
-    sandbox: WasmSandbox, body: str, cost: dict[str, int]
-) -> None:
-    decided = decision(sandbox, "message.send", {"to": "bob", "body": body})
-    assert (decided["verdict"], decided["cost"]) == ("allow", cost)
-
-
-@pytest.mark.parametrize(
-    ("body", "reason"), [("x" * 281, "a message may have 280 bytes"), ({"x": 1}, "a message must be text")]
-)
-def test_the_gatekeeper_refuses_a_message_that_is_too_long_or_not_text(
-    sandbox: WasmSandbox, body: Any, reason: str
-) -> None:
-    assert Example(sandbox, "gatekeeper").refusal("message.send", {"to": "bob", "body": body}) == reason
+def test_the_gatekeeper_refuses_a_message_that_is_too_long_or_not_text(sandbox: WasmSandbox) -> None:
+    for body, reason in (("x" * 281, "a message may have 280 bytes"), ({"x": 1}, "a message must be text")):
+        assert Example(sandbox, "gatekeeper").refusal("message.send", {"to": "bob", "body": body}) == reason
 
 
 class Market:

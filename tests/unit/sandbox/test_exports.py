@@ -1,7 +1,5 @@
 """The static check of a module's exports, which needs no engine, agrees with the engine's check."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 
@@ -15,11 +13,10 @@ from agentworld_core.world.modules.sandbox import (
     initial_state,
 )
 from agentworld_sandbox import WasmSandbox
+from tests.unit.sandbox.test_validation import MEMORY, REDUCE
 from tests.unit.sandbox.wat import BUMP, module, wasm
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "modules"
-REDUCE = '(func (export "reduce") (param i32 i32) (result i64) (i64.const 0))'
-MEMORY = '(memory (export "memory") 1)'
 
 
 def verdict(check: object, code: bytes, *entries: str) -> tuple[str, str] | None:
@@ -32,16 +29,10 @@ def verdict(check: object, code: bytes, *entries: str) -> tuple[str, str] | None
     return None
 
 
-@pytest.fixture(scope="module")
-def sandbox() -> WasmSandbox:
-    return WasmSandbox()
-
-
-@pytest.mark.parametrize("name", ["counter", "gatekeeper", "market"])
-def test_both_checks_accept_the_example_modules(sandbox: WasmSandbox, name: str) -> None:
-    code = (EXAMPLES / name / f"{name}.wasm").read_bytes()
-    entries = ("call",) if name == "gatekeeper" else ("reduce",)
-    assert verdict(check_exports, code, *entries) is verdict(sandbox.check, code, *entries) is None
+def test_both_checks_accept_another_entry_but_not_alloc(sandbox: WasmSandbox) -> None:
+    code = (EXAMPLES / "gatekeeper" / "gatekeeper.wasm").read_bytes()
+    assert verdict(check_exports, code, "call") is verdict(sandbox.check, code, "call") is None
+    assert verdict(check_exports, module(), "alloc") == verdict(sandbox.check, module(), "alloc") is not None
 
 
 def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(sandbox: WasmSandbox) -> None:
@@ -73,10 +64,6 @@ def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(s
 def test_the_static_check_and_the_engine_give_the_same_verdict(sandbox: WasmSandbox, text: str) -> None:
     code = wasm(text)
     assert verdict(check_exports, code, "reduce") == verdict(sandbox.check, code, "reduce")
-
-
-def test_alloc_is_rejected_as_an_entry(sandbox: WasmSandbox) -> None:
-    assert verdict(check_exports, module(), "alloc") == verdict(sandbox.check, module(), "alloc") is not None
 
 
 def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox: WasmSandbox) -> None:

@@ -1,7 +1,5 @@
 """The failure text of a module. It is read from the export ``failure``, and only after a deliberate abort."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest
@@ -66,24 +64,15 @@ def test_a_failure_export_of_the_wrong_type_is_ignored(kind: str) -> None:
     assert failure(module("(unreachable)", extra='(func (export "failure"))')).text == ""
 
 
-@pytest.mark.parametrize(
-    "body",
-    [
-        "(i64.load (i32.const -1))",
-        "(i64.div_s (i64.const 1) (i64.const 0))",
-    ],
-)
-def test_only_an_explicit_unreachable_trap_has_a_failure_text(body: str) -> None:
-    assert failure(module_with_failure_text(b"left over", body=body)).text == ""
+def test_only_an_explicit_unreachable_trap_has_a_failure_text_and_the_fuel_used() -> None:
+    used = [failure(module(f"{'(drop (i32.const 1))' * count} (unreachable)")).fuel_used or 0 for count in (1, 8)]
+    assert 0 < used[0] == used[1] - 7
+    for body in ("(i64.load (i32.const -1))", "(i64.div_s (i64.const 1) (i64.const 0))"):
+        trap = failure(module_with_failure_text(b"left over", body=body))
+        assert (trap.text, trap.fuel_used) == ("", None)
 
 
 def test_the_message_names_the_functions_on_the_stack_if_requested() -> None:
     code = module("(call $inner) (i64.const 0)", extra="(func $inner (unreachable))")
     assert failure(code).message == "unreachable"
     assert failure(code, names_functions=True).message == "unreachable in inner, called by reduce"
-
-
-def test_the_fuel_used_is_reported_only_for_an_explicit_unreachable_trap() -> None:
-    used = [failure(module(f"{'(drop (i32.const 1))' * count} (unreachable)")).fuel_used or 0 for count in (1, 8)]
-    assert 0 < used[0] == used[1] - 7
-    assert failure(module("(i64.div_s (i64.const 1) (i64.const 0))")).fuel_used is None

@@ -1,7 +1,5 @@
 """The names that the build generates cannot meet a script's own, and the build reports all unknown names at once."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest
@@ -101,9 +99,9 @@ def test_parentheses_around_the_items_of_with_get_a_remedy(items):
     assert error.startswith('File "x.py", line 2: rules cannot put parentheses around the items of with; remove them')
 
 
-@pytest.mark.parametrize("items", ["(a) as x, (a)", "a as (x, y)", "a(1, ')'), (a)", "(a)"])
-def test_other_parentheses_in_with_are_accepted(items):
-    build_script("x.py", f"from agentworld import on\n@on('a.b')\ndef f(state, a):\n    with {items}: pass\n".encode())
+def test_other_parentheses_in_with_are_accepted():
+    body = "".join(f"    with {items}: pass\n" for items in ("(a) as x, (a)", "a as (x, y)", "a(1, ')'), (a)", "(a)"))
+    build_script("x.py", f"from agentworld import on\n@on('a.b')\ndef f(state, a):\n{body}".encode())
 
 
 def test_except_exception_does_not_hide_a_deep_recursion(tmp_path):

@@ -1,7 +1,5 @@
 """A stored module can have statements around its star import that the build no longer writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

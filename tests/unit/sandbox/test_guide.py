@@ -1,7 +1,5 @@
 """The examples, limits and fuel costs in docs/reference/modules.md match the implementation."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

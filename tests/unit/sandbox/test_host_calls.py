@@ -1,7 +1,5 @@
 """The host functions serve any arguments, from any thread, and a call that uses them leaves nothing behind."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import gc
@@ -9,6 +7,7 @@ import random
 import struct
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -124,20 +123,12 @@ def test_concurrent_calls_each_read_their_own_world(sandbox: WasmSandbox) -> Non
         def read(self, key: bytes) -> bytes:
             return b"%d" % threading.get_ident()
 
-    found = []
+    def reads_own_world(_: int) -> bool:
+        output = sandbox.call(create_call(sandbox, "read", 0, 7, 100, 99, world=Own())).output
+        return output[100:].startswith(b"%d" % threading.get_ident())
 
-    def work() -> None:
-        mine = b"%d" % threading.get_ident()
-        for _ in range(300):
-            output = sandbox.call(create_call(sandbox, "read", 0, 7, 100, 99, world=Own())).output
-            found.append(output[100 : 100 + len(mine)] == mine)
-
-    threads = [threading.Thread(target=work) for _ in range(6)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert found == [True] * 1800
+    with ThreadPoolExecutor(6) as threads:
+        assert all(threads.map(reads_own_world, range(1800)))
 
 
 @pytest.mark.slow

@@ -1,7 +1,5 @@
 """From protocol version 6 on, a module counts its own fuel and stack, as docs/reference/modules.md specifies."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import random
@@ -236,13 +234,8 @@ def test_a_recursion_reaches_the_specified_depth_although_the_compiler_keeps_man
 def test_an_overflow_of_the_engines_stack_is_marked_in_earlier_versions(sandbox):
     with pytest.raises(CallFailed) as caught:
         run(sandbox, recursion("i64", 0), struct.pack("<I", 100_000), limits=AMPLE, instrumented=False)
-    failure = caught.value
-    assert (failure.reason_code, failure.text, failure.fuel_used, failure.overflowed_engine_stack) == (
-        "trap",
-        "",
-        None,
-        True,
-    )
+    assert (caught.value.reason_code, caught.value.text, caught.value.fuel_used) == ("trap", "", None)
+    assert caught.value.overflowed_engine_stack is True
 
 
 def test_a_module_without_globals_or_calls_gets_its_counters(sandbox):

@@ -1,7 +1,5 @@
 """The work of a build grows linearly, and each limit of a script has an error whose advice works."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

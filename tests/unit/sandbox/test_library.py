@@ -1,7 +1,5 @@
 """Tables behave like dicts, and heapq, bisect and statistics like Python's, in the interpreter of rules."""
 
-from __future__ import annotations
-
 import random
 import runpy
 
@@ -39,6 +37,18 @@ OPERATIONS = [{operations}]
 def run(state, action, index: int):
     return OPERATIONS[index](rows("t"))
 """
+
+
+def call_in_sandbox(memory, fuel, **payload):
+    action = {"action_id": "", "actor_id": "", "kind": "x.run", "payload": payload}
+    data = encode_value({"ctx": {}, "state": b"", "action": encode_value(action)})
+    return decode_value(scripts.call(memory, data, fuel=fuel).output)["result"]
+
+
+def load(path, source):
+    """Return the variables of a script in CPython, and its memory in MicroPython."""
+    path.write_text(source)
+    return runpy.run_path(str(path)), scripts.run("x", scripts.collect_files("x", "x.py", source.encode(), None))[0]
 
 
 @pytest.fixture(scope="module")
@@ -96,21 +106,14 @@ def run(state, action):
 
 
 def test_heapq_bisect_and_statistics_give_the_same_results_as_cpython(tmp_path):
-    (tmp_path / "x.py").write_text(LIBRARY)
-    exercise = runpy.run_path(str(tmp_path / "x.py"))["exercise"]
-    memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", LIBRARY.encode(), None))
+    script, memory = load(tmp_path / "x.py", LIBRARY)
     generator = random.Random(1)
     for size in range(12):
         for divisor, spread in ((0, 4), (0, 10**12), (7, 4), (1000, 10**6)):
             numbers = [generator.randint(-spread, spread) for _ in range(size)]
-            action = {
-                "action_id": "",
-                "actor_id": "",
-                "kind": "x.run",
-                "payload": {"numbers": numbers, "divisor": divisor},
-            }
-            data = encode_value({"ctx": {}, "state": b"", "action": encode_value(action)})
-            assert decode_value(scripts.call(memory, data, fuel=10**9).output)["result"] == exercise(numbers, divisor)
+            assert call_in_sandbox(memory, 10**9, numbers=numbers, divisor=divisor) == script["exercise"](
+                numbers, divisor
+            )
 
 
 EDGE_CASES = [
@@ -175,16 +178,10 @@ def run(state, action, index: int):
 
 @pytest.fixture(scope="module")
 def edges(tmp_path_factory):
-    """The rule of EDGES in CPython, and the script's memory in MicroPython."""
-    path = tmp_path_factory.mktemp("edges") / "x.py"
-    path.write_text(EDGES)
-    memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", EDGES.encode(), None))
-    return runpy.run_path(str(path))["run"], memory
+    return load(tmp_path_factory.mktemp("edges") / "x.py", EDGES)
 
 
 @pytest.mark.parametrize("index", range(len(EDGE_CASES)), ids=EDGE_CASES)
 def test_unusual_arguments_give_the_same_results_and_errors_as_cpython(edges, index):
-    run, memory = edges
-    action = {"action_id": "", "actor_id": "", "kind": "x.run", "payload": {"index": index}}
-    data = encode_value({"ctx": {}, "state": b"", "action": encode_value(action)})
-    assert decode_value(scripts.call(memory, data, fuel=10**8).output)["result"] == run({}, None, index)
+    script, memory = edges
+    assert call_in_sandbox(memory, 10**8, index=index) == script["run"]({}, None, index)

@@ -1,7 +1,5 @@
 """A fault of the machine is a SandboxFault in every protocol version, and never a verdict or the result of a call."""
 
-from __future__ import annotations
-
 import struct
 import subprocess
 import sys

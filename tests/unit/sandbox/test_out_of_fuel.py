@@ -1,17 +1,16 @@
 """A call that runs out of fuel names the line of the script that was running."""
 
-from __future__ import annotations
-
 import pytest
 import wasmtime
 
+from agentworld.modules import engine
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
-from agentworld_sandbox import WasmSandbox, scripts
+from agentworld_sandbox import scripts
 
 pytestmark = pytest.mark.slow
 
@@ -85,7 +84,7 @@ def empty_world():
 
 def load(code):
     """Return a function that calls a module with an input and a fuel limit."""
-    sandbox, artifact = WasmSandbox(), content_id(code)
+    sandbox, artifact = engine(), content_id(code)
     sandbox.load(artifact, code)
 
     def call(data, fuel):
@@ -109,12 +108,8 @@ def call(request):
 def test_the_failure_names_the_running_line(call, rule):
     with pytest.raises(CallFailed) as failed:
         call(input_for(rule), FUEL)
-    failure = failed.value
-    assert (failure.reason_code, failure.text, failure.fuel_used) == (
-        "out_of_fuel",
-        f'File "x.py", {PLACES[rule]}',
-        None,
-    )
+    assert (failed.value.reason_code, failed.value.fuel_used) == ("out_of_fuel", None)
+    assert failed.value.text == f'File "x.py", {PLACES[rule]}'
 
 
 def test_a_call_that_stops_at_any_point_is_reported_as_out_of_fuel(call):

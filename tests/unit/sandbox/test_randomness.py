@@ -1,12 +1,9 @@
 """Random numbers and hashes are the same in both interpreters, and follow the specified algorithms."""
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import itertools
 import math
-import runpy
 import statistics
 from collections import Counter
 
@@ -15,7 +12,6 @@ import pytest
 import agentworld
 from agentworld import Script
 from agentworld.native import NativeScript, running
-from agentworld.testing import call
 from agentworld.world import World
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import InvalidField
@@ -138,20 +134,15 @@ def specified_draws(source, count):
     return [int.from_bytes(stream[8 * index : 8 * index + 8], "big") % 2**32 for index in range(count)]
 
 
-@pytest.mark.parametrize("expression", VECTORS)
-def test_a_seeded_stream_gives_the_pinned_values(dice, expression):
-    assert evaluate(dice, expression) == VECTORS[expression]
+@pytest.mark.parametrize("expression", VECTORS | ERRORS)
+def test_both_interpreters_give_the_pinned_values_and_errors(dice, expression):
+    assert evaluate(dice, expression) == (VECTORS | ERRORS)[expression]
 
 
 @pytest.mark.parametrize("expression", AGREEING)
 @pytest.mark.parametrize("size", [40, 48, 49, 58, 200])  # the padding and the block number cross a chunk of SHA-256
 def test_both_interpreters_return_the_same_values(dice, expression, size):
     assert "Error" not in evaluate(dice, expression, bytes(range(size)))
-
-
-@pytest.mark.parametrize("expression", ERRORS)
-def test_an_invalid_argument_raises_the_same_error_in_both_interpreters(dice, expression):
-    assert evaluate(dice, expression) == ERRORS[expression]
 
 
 def test_the_stream_follows_from_the_documents_chance_or_else_from_the_context_and_the_id(dice):
@@ -244,12 +235,3 @@ OWN_CHOICE, STAR_IMPORT = "def choice(items):\n    return 'own'\n", "from agentw
 def test_the_later_of_a_definition_and_a_star_import_wins(tmp_path, head, result):
     (tmp_path / "x.py").write_text(head + "@on('x.run')\ndef run(state, action):\n    return choice(['drawn'])\n")
     assert BothInterpreters(tmp_path / "x.py").run({}) == result
-
-
-def test_a_star_import_provides_the_random_functions(tmp_path):
-    path = tmp_path / "x.py"
-    path.write_text(
-        "from agentworld import *\n@on('x.run')\ndef run(state, action):\n    return choice([sha256('')])\n"
-    )
-    with running(Script()):
-        assert call(runpy.run_path(str(path))["run"], {}).result == hashlib.sha256().hexdigest()

@@ -1,7 +1,5 @@
 """The signature of a rule defines its payload schema: in the module, in ``call``, and in the module's description."""
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import json
@@ -27,6 +25,7 @@ from agentworld_core.world.modules.rule_schema import Signatures
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_exports, custom_section
 from agentworld_core.world.payloads import refusal
 from agentworld_sandbox.scripts import build_script
+from tests.unit.agentworld.scripts import create_script_fixture
 
 LAKE = '''
 """A lake
@@ -67,11 +66,7 @@ def count(lake, action, times=2):
 RULE = "from typing import *\nfrom agentworld import on\nMOST = len([])\n@on('x.y')\ndef f(state, action, {}): pass"
 
 
-@pytest.fixture(scope="module")
-def file(tmp_path_factory):
-    path = tmp_path_factory.mktemp("rules") / "typed_lake.py"
-    path.write_text(LAKE)
-    return path
+file = create_script_fixture("typed_lake.py", LAKE)
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,5 @@
 """Modules that differ only in their initial memory share their machine code. That changes no result and no verdict."""
 
-from __future__ import annotations
-
 import random
 import struct
 
@@ -11,14 +9,12 @@ from agentworld_core.world.modules.sandbox import DESCRIPTION, PAGE_BYTES, CallF
 from agentworld_sandbox import WasmSandbox, binary
 from agentworld_sandbox import engine as engine_module
 from agentworld_sandbox.images import split_memory, with_memory
-from agentworld_sandbox.scripts import build_script
 from tests.unit.sandbox.test_validation import mutant
 from tests.unit.sandbox.wat import module, run
 from tests.work import count_lines
 
 SHOW = "(call $pack (i32.const 0) (i32.const 64))"
 OVERWRITE = "(i64.store (i32.const 0) (i64.const -1)) (i64.store (i32.const 56) (i64.const -1))"
-RULES = "from agentworld import on\n\n@on('lake.fish')\ndef catch(state, action):\n    return {}\n"
 
 
 def starting_with(text, code=None, *, pages=1, description=b""):
@@ -45,14 +41,6 @@ def test_each_module_has_its_own_memory_after_one_compilation(tmp_path, compiled
         for _ in range(3):  # a new instance, one that is saved, and one that is reset
             code = starting_with(text, description=text)
             assert shown(sandbox if place == "memory" else WasmSandbox(tmp_path), code) == text
-    assert len(compiled) == 1
-
-
-@pytest.mark.slow
-def test_an_edit_of_python_rules_needs_no_compilation(compiled):
-    sandbox = WasmSandbox()
-    for fish in (1, 2, "'many'"):
-        sandbox.check(build_script("lake.py", RULES.format(fish).encode())[0], ("reduce",))
     assert len(compiled) == 1
 
 

@@ -1,7 +1,5 @@
 """The hash of a rule module depends on the code of our library, but not on its documentation."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Typed rules in several files and packages give the same results as in CPython, or fail the build."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

@@ -1,7 +1,5 @@
 """The dice example in TypeScript gives byte-identical outputs to the same rules in C."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

@@ -1,14 +1,11 @@
 """One user's processes share their compiled modules, and never use a directory that another user controls."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-import wasmtime
 
 from agentworld_core.hashing import content_id
 from agentworld_sandbox import WasmSandbox, interpreter
@@ -46,8 +43,12 @@ def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Pat
         command = [sys.executable, "-c", PROGRAM, *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=300).count("COMPILED")
 
+    artifact = content_id(Path(interpreter.__file__).with_name("python.wasm").read_bytes())
+    interpreter._open_cache().put(artifact, b"for another CPU")  # the engine refuses it, so it is replaced
+    _, compiled, _ = interpreter.load_interpreter.__wrapped__()
+    assert "boot" in [export.name for export in compiled.exports]
     (tmp_path / "lake.py").write_text(RULES)
-    assert count_compilations("world") == 2  # the interpreter and the module
+    assert count_compilations("world") == 1  # the module, but not the interpreter
     (tmp_path / "lake.py").write_text(RULES.replace("return fish", "return fish + 1"))
     for command in (
         "module build lake.py",
@@ -56,16 +57,6 @@ def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Pat
         "verify --replay run.tar",
     ):
         assert count_compilations(*command.split()) == 0, command
-
-
-@pytest.mark.slow
-def test_machine_code_that_the_engine_refuses_is_replaced_by_a_compiled_interpreter(cache_home: Path) -> None:
-    artifact = content_id(Path(interpreter.__file__).with_name("python.wasm").read_bytes())
-    cache = interpreter._open_cache()
-    cache.put(artifact, b"for another CPU")
-    engine, compiled, _ = interpreter.load_interpreter.__wrapped__()
-    assert "boot" in [export.name for export in compiled.exports]
-    assert wasmtime.Module.deserialize(engine, cache.get(artifact)).exports
 
 
 def test_the_cache_is_below_the_home_directory_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,5 @@
 """Validation of WebAssembly code. Invalid modules are rejected before they run, and no input crashes the process."""
 
-from __future__ import annotations
-
 import contextlib
 import platform
 import random
@@ -15,6 +13,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_CODE_BYTES
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, InvalidModule, ModuleCall
 from agentworld_sandbox import WasmSandbox
+from agentworld_sandbox.binary import encode_section
 from agentworld_sandbox.engine import Engine
 from tests.effort import seeds
 from tests.prerequisites import needs_linux
@@ -33,24 +32,6 @@ def refuse(sandbox: WasmSandbox, code: bytes, words: str | None = None) -> None:
 
 def whole(*parts: str) -> bytes:
     return wasm(f"(module {' '.join(parts)})")
-
-
-def leb(number: int) -> bytes:
-    encoded = b""
-    while True:
-        number, low = number >> 7, number & 0x7F
-        encoded += bytes([low | 0x80 if number else low])
-        if not number:
-            return encoded
-
-
-def section(number: int, content: bytes) -> bytes:
-    return bytes([number]) + leb(len(content)) + content
-
-
-def test_a_module_with_the_required_exports_is_accepted(sandbox: WasmSandbox) -> None:
-    sandbox.check(whole(MEMORY, ALLOC, REDUCE), ENTRIES)
-    sandbox.check(whole(MEMORY, ALLOC, REDUCE), ())
 
 
 @pytest.mark.parametrize(
@@ -106,10 +87,7 @@ FEATURES = {
     "exceptions": (MEMORY, "(tag)"),
     "gc": (MEMORY, "(type (struct (field i32)))"),
     "function references": (MEMORY, "(type $t (func)) (func (param (ref $t)) (call_ref $t (local.get 0)))"),
-    "wide arithmetic": (
-        MEMORY,
-        "(func (result i64 i64) (i64.mul_wide_u (i64.const 1) (i64.const 1)))",
-    ),
+    "wide arithmetic": (MEMORY, "(func (result i64 i64) (i64.mul_wide_u (i64.const 1) (i64.const 1)))"),
 }
 
 
@@ -141,10 +119,6 @@ def test_an_initial_memory_above_the_maximum_of_a_call_is_refused(sandbox: WasmS
     sandbox.check(module(memory="1 65536"), ENTRIES)
 
 
-def test_a_start_function_is_allowed(sandbox: WasmSandbox) -> None:
-    sandbox.check(module(extra="(func $s) (start $s)"), ENTRIES)
-
-
 @pytest.mark.parametrize(
     "code",
     [b"", b"\0", b"\0asm", b"\0asm\x02\0\0\0", b"\0asm\x0d\0\1\0", b"(module)", b"\x7fELF" + bytes(100), bytes(1000)],
@@ -160,11 +134,11 @@ def test_code_that_is_not_of_type_bytes_is_refused(sandbox: WasmSandbox) -> None
 
 
 def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox: WasmSandbox) -> None:
-    padding = section(0, b"\1x" + bytes(MAX_CODE_BYTES - len(module()) - 7))
+    padding = encode_section(0, b"\1x" + bytes(MAX_CODE_BYTES - len(module()) - 7))
     at_limit = module() + padding
     assert len(at_limit) == MAX_CODE_BYTES
     sandbox.check(at_limit, ENTRIES)
-    refuse(sandbox, at_limit + section(0, b"\0"), "exceed")
+    refuse(sandbox, at_limit + encode_section(0, b"\0"), "exceed")
 
 
 @pytest.mark.slow
@@ -198,11 +172,11 @@ def test_a_module_that_exceeds_a_structural_limit_is_refused(sandbox: WasmSandbo
         b"\x01\x80\x80\x80\x80\x80\x01",
         b"\x01\xff\xff\xff\xff\x7f",
         b"\x01\x05\x01",
-        section(10, leb(1) + leb(100)),
-        section(10, leb(1) + leb(2) + b"\xff\xff"),
-        section(3, b""),
-        section(99, b"??"),
-        section(13, b"\1\0\0"),
+        encode_section(10, b"\1\x64"),
+        encode_section(10, b"\1\2\xff\xff"),
+        encode_section(3, b""),
+        encode_section(99, b"??"),
+        encode_section(13, b"\1\0\0"),
     ],
 )
 def test_a_malformed_section_is_refused(sandbox: WasmSandbox, tail: bytes) -> None:

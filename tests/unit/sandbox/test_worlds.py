@@ -1,7 +1,5 @@
 """A world with the example modules gives the same results in the real sandbox with and without batched calls."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any
@@ -96,8 +94,7 @@ def history(sandbox: WasmSandbox, seed: int) -> str:
 
 @pytest.mark.parametrize("seed", few_of(range(3), 0, 1))
 def test_the_example_modules_give_the_same_results_with_and_without_batches(seed: int) -> None:
-    batched, single = CountingSandbox(), SandboxWithoutBatches()
-    assert history(batched, seed) == history(single, seed)
-    other = CountingSandbox()
-    assert history(other, seed) == history(batched, seed)
-    assert batched.calls == 2 * other.calls
+    batched = CountingSandbox()
+    first, calls = history(batched, seed), batched.calls
+    assert history(SandboxWithoutBatches(), seed) == history(batched, seed) == first
+    assert batched.calls == 2 * calls

@@ -1,7 +1,5 @@
 """A rule has CPython's outcome, is refused by the build, or differs in a way that the manual lists."""
 
-from __future__ import annotations
-
 import itertools
 import runpy
 
