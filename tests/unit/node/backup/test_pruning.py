@@ -9,6 +9,7 @@ import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import obstore
 import pytest
@@ -489,6 +490,7 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
     alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
+    monkeypatch.setattr(scan.BucketScanner, "sweep", AsyncMock())  # it would also upload them, sooner or later
     write_key(tmp_path)
     world = PruningWorld(alone, store)
     world.configure(prune=False)
