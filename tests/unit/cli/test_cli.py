@@ -174,6 +174,14 @@ class TestSubmit:
             result = invoke("submit", *ada, *words)
             assert (result.exit_code, remedy in result.stdout) == (FAILED, True), result.stdout
 
+    def test_an_action_is_committed_after_a_block_that_was_slow_to_build(
+        self, node: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("agentworld_node.consensus.builder.DEADLINE_MS", -1)
+        for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
+            assert invoke("submit", *ada, *words).exit_code == 0
+        assert node.ledger.height == 2
+
     @pytest.mark.slow
     @pytest.mark.parametrize(
         ("words", "says"),
