@@ -119,6 +119,7 @@ MARKET = """
         emit("market.traded", price=price)
 """
 TRADES = """
+    import time
     from agentworld.world import World
 
     world = World(["market.py"], strict=True, rows={"market.accounts": {"ada": {"cash": 500}, "bob": {"cash": 500}}})
@@ -126,7 +127,7 @@ TRADES = """
     world.step(ms=1_000)
     world.step([ada.action("market.buy", seller="bob", price=100)], ms=1_000)
     world.step([bob.action("market.buy", seller="ada", price=108)], ms=1_000)
-    world.step(ms=3_000)
+    world.step(ms=int(time.time() * 1_000) - world.time_ms)  # `events --to yesterday` needs a later block
     world.export("world.tar")
 """
 
@@ -138,6 +139,8 @@ class Session:
     steps: list[Example]
     needs: tuple[str, ...] = ()
     files: str = ""
+    forks: bool = True
+    """False in one session, which shows that the programs also work in a new interpreter."""
 
 
 def read_field(name: str) -> str:
@@ -160,7 +163,7 @@ SESSIONS = {
         readme.save(2, "examples/lake/lake.py"),
         readme.start(3, until=DEV_IS_READY),
         readme.shell(4),
-    ]),
+    ], forks=False),
     "quickstart": Session([
         quickstart.save(1, "lake.py"),
         quickstart.start(2, until=DEV_IS_READY),

@@ -1,7 +1,7 @@
 """A reader's terminals, and the steps in which the reader follows a page of the previous release.
 
 Each session has its own home directory with a copy of the release's examples/, and its own ports in place of those
-that the pages name. All programs are the installed ones.
+that the pages name. All programs are the installed ones, and ``forked_programs`` saves them their imports.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.previous_release import manual
+from tests.previous_release.forked_programs import serve_programs
 from tests.previous_release.verdicts import Example
 from tests.waiting import wait_until
 
@@ -94,6 +95,7 @@ class Terminal:
             "PATH": sysconfig.get_path("scripts") + os.pathsep + os.environ["PATH"],
             "LANG": "C.UTF-8",
             "PYTHONUNBUFFERED": "1",
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # the reader has not installed the plugins of our own tests
             "KUBECONFIG": os.devnull,
             # Without it, a command would turn to the developer's own world on port 8080 if ours did not start.
             "AGENTWORLD_GATEWAY": self.localize("http://127.0.0.1:8080"),
@@ -174,8 +176,11 @@ class Terminal:
 
 
 @contextlib.contextmanager
-def open_terminal(home: Path) -> Iterator[Terminal]:
-    with contextlib.closing(Terminal(home)) as terminal:
+def open_terminal(home: Path, *, forks: bool = True) -> Iterator[Terminal]:
+    """Yield a terminal. Without ``forks``, each of its programs starts a new interpreter."""
+    with serve_programs() as programs, contextlib.closing(Terminal(home)) as terminal:
+        if forks:
+            terminal.environment["PATH"] = f"{programs}{os.pathsep}{terminal.environment['PATH']}"
         yield terminal
 
 

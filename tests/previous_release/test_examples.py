@@ -27,7 +27,7 @@ def test_session_runs(name, tmp_path):
     for program in SESSIONS[name].needs:
         if not shutil.which(program):
             pytest.skip(f"{program} is not on the PATH; install it")
-    with open_terminal(tmp_path) as terminal:
+    with open_terminal(tmp_path, forks=SESSIONS[name].forks) as terminal:
         check(SESSIONS[name].steps, terminal)
 
 

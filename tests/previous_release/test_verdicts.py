@@ -124,6 +124,16 @@ def test_a_command_line_that_does_not_parse_is_noticed(line):
     assert list_failed([Example(line, (), lambda _: command_lines.check_line(line.split()))]) == [line]
 
 
+def test_a_forked_program_has_its_own_streams_exit_code_and_signals(tmp_path):
+    with open_terminal(tmp_path) as terminal:
+        terminal.run("echo ada | python -c 'print(input().upper())' | tr D V", "AVA")
+        terminal.run("python -c '1 / 0' || echo code $?", "ZeroDivisionError\ncode 1")
+        terminal.run("agentworld gone || echo code $?", "code 2")
+        terminal.start("""python -c 'import time; print("waiting"); time.sleep(600)'""", "waiting")
+        terminal.jobs[0].stop()
+        assert "KeyboardInterrupt" in terminal.jobs[0].read()
+
+
 def test_a_changed_result_fails_only_its_own_example(tmp_path):
     save_rules, simulate = SESSIONS["experiments"].steps[:2]
     with open_terminal(tmp_path) as terminal:
