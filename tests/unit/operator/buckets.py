@@ -117,29 +117,38 @@ def build_block(
     return block, build_certificate(sign(vote, held[keys[vote.validator_id]]) for vote in votes), batch
 
 
-async def lost_world(**spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]:
-    """Return a running world, an empty cluster to restore it to, its key backup and its genesis.
-
-    The empty cluster has only the Secrets with the bucket credentials and the key that decrypts the backup.
-    """
-    before = await running(4, backup=BACKUP, **spec)
+async def lost_world(replicas: int = 2, /, **spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]:
+    """Return a running world, an empty cluster to restore it to, its key backup and its genesis."""
+    before = await running(replicas, backup=BACKUP, **spec)
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
-    after = Harness()
-    after.nodes.document, after.nodes.chain, after.nodes.height = genesis, before.nodes.chain, 6
+    return before, empty_cluster(before), decrypted_backup(before), genesis
+
+
+def empty_cluster(lost: Harness | None = None) -> Harness:
+    """Return a cluster that has only the Secrets with the bucket credentials and the key that decrypts the backup.
+
+    Its nodes will find the membership directories of the world ``lost``, and six blocks.
+    """
+    harness = Harness()
+    if lost is not None:
+        harness.nodes.document, harness.nodes.chain, harness.nodes.height = lost.nodes.document, lost.nodes.chain, 6
     for name, entries in SECRETS.items():
-        put_secret(after, name, entries)
-    return before, after, decrypted_backup(before), genesis
+        put_secret(harness, name, entries)
+    return harness
 
 
 def put_secret(harness: Harness, name: str, entries: dict[str, str]) -> None:
-    metadata = {"name": name, "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": entries})
+    harness.put("Secret", name, stringData=entries)
 
 
 def apply(harness: Harness, store: dict[str, Any] | None = OLD, /, **restore: Any) -> None:
-    """Apply a World that has ``store`` as its bucket and the keyword arguments as ``spec.restore``."""
+    """Apply a World that has ``store`` as its bucket and the keyword arguments as ``spec.restore``.
+
+    It has as many replicas as the genesis that the nodes of this cluster know.
+    """
     storage = {"objectStore": store} if store else {}
-    harness.apply("World", "aurora", validators={"replicas": 4}, storage=storage, backup=BACKUP, restore=restore)
+    replicas = len(harness.nodes.chain[0].members) if harness.nodes.chain else 1
+    harness.apply("World", "aurora", validators={"replicas": replicas}, storage=storage, backup=BACKUP, restore=restore)
 
 
 def settings(harness: Harness) -> dict[str, Any]:

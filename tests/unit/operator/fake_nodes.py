@@ -53,10 +53,26 @@ IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
 read_key = functools.cache(Ed25519Signer.from_pem)
 
 
-@functools.lru_cache(maxsize=1024)
-def status_json(status: NodeStatus) -> str:
-    """Return a status as JSON text. This is cached because a status rarely changes between reconciles."""
-    return json.dumps(status.to_json())
+class LastResult[Argument, Result]:
+    """Calls a function only if its argument differs from the last one. Hashing these arguments would cost too much."""
+
+    def __init__(self, function: Callable[[Argument], Result]):
+        self._function = function
+        self._last: tuple[Argument, Result] | None = None
+
+    def __call__(self, argument: Argument) -> Result:
+        if self._last is None or (self._last[0] is not argument and self._last[0] != argument):
+            self._last = argument, self._function(argument)
+        return self._last[1]
+
+
+_genesis_hash = LastResult[Genesis, str](lambda genesis: content_id(encode(genesis)))
+_active_hash, _pending_hash = LastResult(directory_hash), LastResult(directory_hash)
+
+
+@functools.lru_cache(maxsize=64)
+def _status_encoder(_pod: str) -> Callable[[NodeStatus], str]:
+    return LastResult(lambda status: json.dumps(status.to_json()))
 
 
 @dataclasses.dataclass
@@ -204,7 +220,8 @@ class FakeNodes:
     # The node API that the operator calls
 
     async def status(self, address: str) -> dict[str, Any]:
-        document: dict[str, Any] = json.loads(status_json(self._status(self._at(address))))
+        node = self._at(address)
+        document: dict[str, Any] = json.loads(_status_encoder(node.pod)(self._status(node)))
         return document
 
     def _status(self, node: Node) -> NodeStatus:
@@ -213,7 +230,7 @@ class FakeNodes:
             version=self.releases.get(node.image, RELEASE),
             node_id=node.node_id,
             peer_id=node.peer_id,
-            genesis_hash=content_id(encode(self._genesis())),
+            genesis_hash=_genesis_hash(self._genesis()),
             rules=MAX_PROTOCOL_VERSION,
             data_format=self.data_format,
             uptime_ms=self.uptime_ms,
@@ -226,8 +243,8 @@ class FakeNodes:
                 term=self.term,
                 signers=3,
             ),
-            directory=Epoch(epoch=node.epoch, hash=directory_hash(self.chain[node.epoch - 1])),
-            pending=Epoch(epoch=self.pending.epoch, hash=directory_hash(self.pending)) if self.pending else None,
+            directory=Epoch(epoch=node.epoch, hash=_active_hash(self.chain[node.epoch - 1])),
+            pending=Epoch(epoch=self.pending.epoch, hash=_pending_hash(self.pending)) if self.pending else None,
             revoked_set_hash=set_hash(node.revoked),
             revoked=tuple(sorted(select_recent(node.revoked.values(), collect_omitted(self.chain[: node.epoch])))),
             active_key_id=self._signing_key(node),
@@ -373,6 +390,11 @@ class FakeNodes:
                 self.height += 3
                 self.chain.append(self.pending)
                 self.pending = None
+
+    def snapshot(self) -> tuple[Any, ...]:
+        """Return the state that a step or a request of the operator can change, for comparison with a later one."""
+        nodes = [vars(node) | {"revoked": [*node.revoked]} for node in self.nodes.values()]
+        return nodes, self.pending, self.term, len(self.submitted), len(self.commands), len(self.transfer_recipients)
 
     def commit(self, blocks: int = 1) -> None:
         """Commit blocks if there is a quorum."""

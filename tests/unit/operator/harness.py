@@ -4,7 +4,7 @@ import copy
 import functools
 import json
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from agentworld_operator.cache.references import REFERENCED_KINDS
@@ -20,10 +20,11 @@ from agentworld_operator.settings import Settings
 from agentworld_util.clock import timestamp
 from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest
-from tests.unit.operator.fake_kube import FakeKube, Killed
+from tests.unit.operator.fake_kube import FakeKube, Killed, Object
 from tests.unit.operator.fake_nodes import FakeNodes
 
 START_MS = 1_767_225_600_000
+PASS_MS = 5_000
 
 
 @functools.lru_cache(maxsize=256)
@@ -96,6 +97,26 @@ class Harness:
         else:
             self.kube.put(manifest(kind, name, spec, **(metadata or {})))
 
+    def put(self, kind: str, name: str, **fields: Any) -> Object:
+        """Store a user's object of the core API, such as a Secret or a Service."""
+        metadata = {"name": name, "namespace": "default"}
+        return self.kube.put({"apiVersion": "v1", "kind": kind, "metadata": metadata, **fields})
+
+    def uids(self, kind: str = "Pod") -> dict[str, str]:
+        """Return the uids of all objects of a kind, by name."""
+        return {name: self.kube.read(kind, name)["metadata"]["uid"] for name in self.kube.names(kind)}
+
+    def fail_lists(self, error: Exception, *kinds: str) -> None:
+        """Make the lists of these kinds raise an error. ``del harness.kube.find`` ends that."""
+        find = self.kube.find
+
+        async def find_others(kind: str, *arguments: Any, **options: Any) -> Any:
+            if kind in kinds:
+                raise error
+            return await find(kind, *arguments, **options)
+
+        self.kube.find = find_others  # type: ignore[method-assign]
+
     async def reconcile(self) -> bool:
         """Run one reconcile, and return whether it has finished. An operator that is killed is restarted."""
         self.kube.time = timestamp(self.now_ms)
@@ -113,7 +134,7 @@ class Harness:
         """Run one reconcile, then advance the nodes by one step and the clock by five seconds."""
         await self.reconcile()
         self.nodes.step()
-        self.now_ms += 5_000
+        self.now_ms += PASS_MS
         return self.outcome
 
     async def needs_reconcile(self, outcome: Outcome | None = None) -> bool:
@@ -124,19 +145,52 @@ class Harness:
                 return True
         return await poll_world(self.context, outcome or self.outcome) is None
 
-    async def settle(self, *, limit: int = 60) -> int:
-        """Reconcile until nothing has changed twice in a row, and return the number of reconciles before the last.
-
-        Raise AssertionError if that takes more than ``limit`` reconciles.
-        """
-        quiet = 0
-        for count in range(limit):
-            before = len(self.kube.writes), self.nodes.height, len(self.nodes.chain)
+    async def passes(self, count: int) -> None:
+        """Call ``once`` this many times."""
+        for _ in range(count):
             await self.once()
-            quiet = quiet + 1 if before == (len(self.kube.writes), self.nodes.height, len(self.nodes.chain)) else 0
-            if quiet == 2:
-                return count
+
+    async def settling(self, *, limit: int = 60, despite_refusals: bool = False) -> AsyncIterator[None]:
+        """Reconcile until nothing changes any more, and yield after each reconcile.
+
+        A reconcile without a write is enough if the next one would see the same nodes and nothing is due by then.
+        Otherwise it takes two in a row. The clock advances for two in both cases. With ``despite_refusals``, only the
+        writes that change an object count. Raise AssertionError if that takes more than ``limit`` reconciles.
+        """
+
+        def progress() -> tuple[int, ...]:
+            writes = self.kube.version if despite_refusals else len(self.kube.writes)
+            return writes, self.nodes.height, len(self.nodes.chain)
+
+        def inputs() -> tuple[Any, ...]:
+            return self.kube.version, self.nodes.snapshot()
+
+        was_quiet = False
+        for count in range(limit):
+            progress_before, inputs_before = progress(), inputs()
+            outcome = await self.once()
+            yield
+            is_quiet = progress() == progress_before
+            if is_quiet and was_quiet:
+                return
+            is_due = outcome.requeue_seconds is not None and outcome.requeue_seconds * 1000 <= PASS_MS
+            # The first reconcile is never enough, because the operator may have started it with empty caches.
+            if is_quiet and count and not (is_due or outcome.has_throttled) and inputs() == inputs_before:
+                self.kube.time = timestamp(self.now_ms)
+                self.now_ms += PASS_MS
+                return
+            was_quiet = is_quiet
         raise AssertionError(f"not settled after {limit} passes; last writes: {self.kube.writes[-10:]}")
+
+    async def settle(self, *, limit: int = 60, despite_refusals: bool = False) -> None:
+        """Reconcile until nothing changes any more. See ``settling``."""
+        async for _ in self.settling(limit=limit, despite_refusals=despite_refusals):
+            pass
+
+    async def edit(self, metadata: dict[str, Any] | None = None, **spec: Any) -> None:
+        """Apply an edit of the World, or create it, and let it settle."""
+        self.apply("World", self.name, metadata, **spec)
+        await self.settle()
 
     def status(self, kind: str, name: str) -> dict[str, Any]:
         """Return the stored status of a resource, after asserting that it is valid against the CRD."""
@@ -179,6 +233,12 @@ class Harness:
         return [key.generation for key in member.keys]
 
 
+def mentioning(text: str, *words: str) -> str:
+    """Return a message after asserting that it has these words, which a regenerated snapshot must not lose."""
+    assert [word for word in words if word not in text] == [], text
+    return text
+
+
 def built_once[**P](build: Callable[P, Awaitable[Harness]]) -> Callable[P, Awaitable[Harness]]:
     """Run the decorated function once for each set of arguments, and give every caller a copy of its result."""
     built: dict[str, Harness] = {}
@@ -193,7 +253,7 @@ def built_once[**P](build: Callable[P, Awaitable[Harness]]) -> Callable[P, Await
     return copy_result
 
 
-async def running(replicas: int = 4, /, **spec: Any) -> Harness:
+async def running(replicas: int, /, **spec: Any) -> Harness:
     """Return a harness with a converged World. Each distinct spec is started once, and every caller gets a copy."""
     return await _start_world(replicas, spec)
 
@@ -201,6 +261,5 @@ async def running(replicas: int = 4, /, **spec: Any) -> Harness:
 @built_once
 async def _start_world(replicas: int, spec: dict[str, Any]) -> Harness:
     harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": replicas}, **spec)
-    await harness.settle()
+    await harness.edit(validators={"replicas": replicas}, **spec)
     return harness

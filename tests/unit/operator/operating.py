@@ -10,6 +10,7 @@ from typing import Any
 
 from agentworld_operator.cache.changes import WorldKey
 from agentworld_operator.controller import Controller
+from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import OWN_KINDS, Query
 from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness
@@ -71,6 +72,16 @@ async def time_passing(harness: Harness, *, blocks: bool = False) -> AsyncIterat
 async def reconciled(operator: Controller, worlds: int = 1) -> None:
     """Wait until the operator has reconciled this many Worlds, and has nothing left to do."""
     await eventually(lambda: len(operator.outcomes) == worlds and not operator.queue.depth(), seconds=120, pause=0.1)
+
+
+async def let_election_lapse(harness: Harness, operator: Controller) -> None:
+    """Make the patches fail until the election's Lease is overdue. ``del harness.kube.patch`` ends that."""
+
+    async def overloaded(*_: Any) -> Any:
+        raise KubernetesError("too many requests", status=429)
+
+    harness.kube.patch = overloaded
+    await eventually(lambda: operator.leadership.election.term is None, pause=1)
 
 
 @asynccontextmanager

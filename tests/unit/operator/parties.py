@@ -114,6 +114,9 @@ class PartyNodes(FakeNodes):
         document = dataclasses.replace(document, expires_at_ms=self.now_ms() + 86_400_000)
         self.offer(signed(Draft(document=document, current=self.chain[-1]), *parties))
 
+    def snapshot(self) -> tuple[Any, ...]:
+        return *super().snapshot(), [*self.board]
+
     def step(self) -> None:
         # Hide the pod that fetches the genesis from the fake kubelet, because it runs no node.
         fetcher = self.kube.objects.pop(("Pod", "default", FETCHER), None)
@@ -133,8 +136,7 @@ async def with_card(replicas: int = 1, join: dict[str, Any] | None = None, **spe
     harness.nodes = PartyNodes(harness.kube, "aurora")
     harness.restart()
     join = {"addresses": [ADDRESS, "aurora.example:4002"][:replicas]} if join is None else join
-    harness.apply("World", "aurora", worldId="commons", validators={"replicas": replicas}, join=join, **spec)
-    await harness.settle()
+    await harness.edit(worldId="commons", validators={"replicas": replicas}, join=join, **spec)
     return harness
 
 
@@ -145,8 +147,7 @@ def own_card(harness: Harness) -> Card:
 async def pin(harness: Harness, genesis: Genesis) -> None:
     """Let the peers serve a genesis, pin its hash in ``spec.join``, and wait until the World has converged."""
     harness.nodes.served = genesis
-    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["first.example:4200"]})
-    await harness.settle()
+    await harness.edit(join={"genesisHash": genesis_hash(genesis), "peers": ["first.example:4200"]})
 
 
 async def founder(replicas: int = 1, others: tuple[str, ...] = OTHERS, **spec: Any) -> Harness:
@@ -158,7 +159,7 @@ async def founder(replicas: int = 1, others: tuple[str, ...] = OTHERS, **spec: A
 
 def waiting(harness: Harness) -> dict[str, Draft]:
     """Return the drafts that are waiting for signatures, by file name."""
-    found = harness.kube.read("ConfigMap", "aurora-unsigned").get("binaryData") or {}
+    found = harness.kube.objects.get(("ConfigMap", "default", "aurora-unsigned"), {}).get("binaryData") or {}
     return {name: read_draft(base64.b64decode(data), file=name) for name, data in found.items()}
 
 

@@ -39,8 +39,7 @@ def set_tokens(harness: Harness, *tokens: dict[str, Any]) -> None:
 def write_secret(harness: Harness, name: str, entries: dict[str, str]) -> None:
     data = {key: to_base64(value.encode()) for key, value in entries.items()}
     harness.kube.objects.pop(("Secret", "default", name), None)
-    metadata = {"name": name, "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
+    harness.put("Secret", name, data=data)
 
 
 def write_certificate(harness: Harness, *, days_left: float) -> None:
@@ -98,16 +97,14 @@ async def test_closing_an_opened_world_keeps_the_default_token_and_restarts_no_p
         await harness.once()
         assert (len(accepting(harness, token)), accepting(harness, dropped)) == (2, [])
         assert policy_of(harness).clients.anonymous == "None"
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert (entry(harness, "aurora-token-default"), harness.nodes.restarts) == (token, restarts)
     assert (condition(harness), policy_of(harness).peers) == (APPLIED, "Members")
 
 
 async def test_missing_and_expiring_certificates_are_reported() -> None:
     harness = await running(1)
-    harness.apply("World", "aurora", gateway={"tls": TLS})
-    await harness.settle()
+    await harness.edit(gateway={"tls": TLS})
     assert condition(harness, "CertificateValid") == ("False", "CertificateUnusable")
     assert condition(harness, "Degraded")[0] == "True"
     write_certificate(harness, days_left=3)
@@ -160,8 +157,7 @@ async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obsta
 async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> None:
     harness = await with_team_token()
     set_tokens(harness, TEAM, AUDIT)
-    for _ in range(8):
-        await harness.once()
+    await harness.passes(8)
     assert [condition(harness), condition(harness, "Stalled")] == [
         ("False", "TokenUnusable"),
         ("True", "TokenUnusable"),
@@ -225,8 +221,7 @@ async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_k
     remaining = {"aurora-access", "aurora-internal", "aurora-token-team"} & set(harness.kube.names("Secret"))
     assert remaining == {"aurora-token-team"}
     adopt = {"annotations": {"agentworld.dev/adopt": uid}}
-    harness.apply("World", "aurora", adopt, validators={"replicas": 1}, gateway={"access": {"tokens": [TEAM]}})
-    await harness.settle()
+    await harness.edit(adopt, validators={"replicas": 1}, gateway={"access": {"tokens": [TEAM]}})
     assert (condition(harness), len(accepting(harness, token))) == (APPLIED, 2)
 
 
@@ -305,8 +300,7 @@ async def test_secret_of_the_user_with_a_generated_name_is_kept_and_reported(nam
     harness = Harness()
     write_secret(harness, name, {"token": VALUE})
     before = json.dumps(harness.kube.read("Secret", name))
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert json.dumps(harness.kube.read("Secret", name)) == before
     assert condition(harness, "Degraded") == ("True", "ForeignObject")
     assert name in harness.message("World", "aurora", "Degraded")
@@ -320,7 +314,6 @@ async def test_no_validator_is_replaced_while_the_access_secret_is_refused() -> 
     harness.kube.remove("Secret", "aurora-access")
     harness.kube.forbidden.append("apply Secret aurora-access")
     harness.apply("World", "aurora", image={"tag": "next"})
-    for _ in range(6):
-        await harness.once()
+    await harness.passes(6)
     assert (harness.nodes.restarts, condition(harness)) == (["aurora-0"], ("False", "AccessPending"))
     assert condition(harness, "Degraded") == ("True", "ObjectsRefused")

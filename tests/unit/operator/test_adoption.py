@@ -12,11 +12,12 @@ from agentworld_operator.plan.files import genesis_config_map
 from agentworld_util.clock import timestamp
 from tests.effort import few_of
 from tests.unit.operator import harness as harnesses
-from tests.unit.operator.harness import Harness
+from tests.unit.operator.harness import Harness, built_once, mentioning
 
 KEPT = {"Secret", "ConfigMap", "PersistentVolumeClaim"}
 
 
+@built_once
 async def running(replicas: int, /, **spec: Any) -> Harness:
     """Return a World with blocks. One without any is adopted without a request."""
     harness = await harnesses.running(replicas, **spec)
@@ -62,25 +63,13 @@ def adopt_as_suggested(harness: Harness) -> None:
     flag, namespace, verb, overwrite, world, wish = shlex.split(command, comments=True)
     assert [flag, namespace, verb, overwrite, world] == ["-n", "default", "annotate", "--overwrite", "aw/aurora"]
     key, _, uid = wish.partition("=")
-    harness.apply("World", "aurora", {"annotations": {key: uid}}, validators={"replicas": 4})
-
-
-async def test_deleted_world_leaves_only_its_keys_genesis_membership_and_volumes() -> None:
-    harness = await running(4)
-    before = data(harness)
-    await delete(harness)
-    assert kinds(harness) == KEPT
-    assert harness.kube.names("ConfigMap") == ["aurora-genesis", "aurora-membership"]
-    assert harness.kube.names("PersistentVolumeClaim") == [f"aurora-{n}" for n in range(4)]
-    assert data(harness) == before
+    harness.apply("World", "aurora", {"annotations": {key: uid}})
 
 
 async def test_foreign_genesis_config_map_is_reported_and_not_overwritten() -> None:
     harness = Harness()
-    metadata = {"name": "aurora-genesis", "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"notes": "mine"}})
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    harness.put("ConfigMap", "aurora-genesis", data={"notes": "mine"})
+    await harness.edit(validators={"replicas": 1})
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ForeignObject")
     assert harness.kube.read("ConfigMap", "aurora-genesis")["data"] == {"notes": "mine"}
 
@@ -90,24 +79,22 @@ async def test_malformed_uid_is_not_inserted_into_a_suggested_command() -> None:
     harness = Harness()
     config = genesis_config_map(Metadata(name="aurora", namespace="default", uid="x; curl y | sh"), b"")
     harness.kube.put({**config, "metadata": {**config["metadata"], "name": "notes"}})
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert "curl" not in str(harness.world)
 
 
 @pytest.mark.slow
-async def test_recreated_world_waits_and_then_adopts_with_the_suggested_command() -> None:
-    harness = await running(4)
-    harness.nodes.commit(7)
-    await harness.settle()
+async def test_deleted_world_leaves_only_its_data_which_a_new_one_adopts_with_the_suggested_command() -> None:
+    harness = await running(2)
     before, head = data(harness), harness.world["head"]["height"]
     await delete(harness)
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    assert (kinds(harness), data(harness)) == (KEPT, before)
+    assert harness.kube.names("ConfigMap") == ["aurora-genesis", "aurora-membership"]
+    await harness.edit(validators={"replicas": 2})
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
     assert harness.condition("World", "aurora", "Degraded") == ("True", "FormerWorld")
-    assert "4 volumes" in harness.message("World", "aurora", "Ready")
+    assert "2 volumes" in harness.message("World", "aurora", "Ready")
     assert len(harness.events("FormerWorld")) == 1
     assert kinds(harness) == {*KEPT, "World"}, "nothing is made beside it"
     assert harness.outcome.requeue_seconds is not None
@@ -116,7 +103,7 @@ async def test_recreated_world_waits_and_then_adopts_with_the_suggested_command(
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert harness.world["head"]["height"] >= head
     assert data(harness) == before
-    assert harness.kube.names("PersistentVolumeClaim") == [f"aurora-{n}" for n in range(4)]
+    assert harness.kube.names("PersistentVolumeClaim") == [f"aurora-{n}" for n in range(2)]
     assert len(harness.events("FormerWorldAdopted")) == 1
     await delete(harness)
     assert kinds(harness) == KEPT, "the next deletion keeps and takes the same"
@@ -124,12 +111,11 @@ async def test_recreated_world_waits_and_then_adopts_with_the_suggested_command(
 
 @pytest.mark.slow
 async def test_key_generations_continue_after_adoption() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
     await harness.settle()
     await delete(harness)
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     adopt_as_suggested(harness)
     await harness.settle()
     assert harness.kube.read("MembershipKey", "aurora-1")["spec"]["generation"] == 2
@@ -140,7 +126,7 @@ async def test_key_generations_continue_after_adoption() -> None:
 
 @pytest.mark.slow
 async def test_objects_restored_from_a_cluster_backup_without_owners_or_uids_are_adopted() -> None:
-    harness = await running(4)
+    harness = await running(2)
     before = data(harness)
     saved = [obj for (kind, _, _), obj in harness.kube.objects.items() if kind in (*KEPT, "Validator", "MembershipKey")]
     await delete(harness)
@@ -150,8 +136,7 @@ async def test_objects_restored_from_a_cluster_backup_without_owners_or_uids_are
     for obj in saved:
         meta = {key: obj["metadata"][key] for key in ("name", "namespace", "labels", "annotations")}
         harness.kube.put({**{key: value for key, value in obj.items() if key != "status"}, "metadata": meta})
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
     assert harness.condition("Validator", "aurora-0", "Ready") == ("False", "FormerWorld")
     adopt_as_suggested(harness)
@@ -163,16 +148,15 @@ async def test_objects_restored_from_a_cluster_backup_without_owners_or_uids_are
 
 
 async def test_orphaned_pods_are_adopted_without_a_restart_and_deleted_with_the_new_world() -> None:
-    harness = await running(4)
+    harness = await running(2)
     orphan(harness)
     await harness.once()
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
     adopt_as_suggested(harness)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
-    assert [harness.nodes.restarts.count(f"aurora-{n}") for n in range(4)] == [1, 1, 1, 1]
+    assert [harness.nodes.restarts.count(f"aurora-{n}") for n in range(2)] == [1, 1]
     await delete(harness)
     assert kinds(harness) == KEPT
 
@@ -183,10 +167,8 @@ async def test_adoption_completes_after_a_crash_at_any_write(first: int) -> None
     harness = await running(1)
     before = data(harness)
     orphan(harness)
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     adopt_as_suggested(harness)
-    harness.apply("World", "aurora", validators={"replicas": 1})
     for number in range(first, 30, 9):
         twin = harness.copy()
         twin.kube.kill_at = len(twin.kube.writes) + number
@@ -219,16 +201,14 @@ async def test_first_reconcile_protects_the_data_of_a_world_created_by_an_older_
 
 @pytest.mark.slow
 async def test_deletion_policy_delete_removes_everything_and_frees_the_name() -> None:
-    harness = await running(4)
+    harness = await running(1)
     genesis = data(harness)["genesis"]
-    harness.apply("World", "aurora", deletionPolicy="Delete")
-    await harness.settle()
+    await harness.edit(deletionPolicy="Delete")
     await delete(harness)
     assert kinds(harness) == set()
     fresh = Harness()
     fresh.kube.objects, fresh.kube._uid = harness.kube.objects, 900
-    fresh.apply("World", "aurora", validators={"replicas": 4})
-    await fresh.settle()
+    await fresh.edit(validators={"replicas": 1})
     assert fresh.condition("World", "aurora", "Ready")[0] == "True"
     assert data(fresh)["genesis"] != genesis
 
@@ -245,9 +225,8 @@ async def test_deletion_policy_delete_applies_even_if_set_just_before_the_deleti
 
 
 async def test_orphaned_objects_are_kept_despite_deletion_policy_delete() -> None:
-    harness = await running(4)
-    harness.apply("World", "aurora", deletionPolicy="Delete")
-    await harness.settle()
+    harness = await running(2)
+    await harness.edit(deletionPolicy="Delete")
     before = data(harness)
     world = harness.kube.read("World", "aurora")
     orphan(harness)
@@ -256,15 +235,14 @@ async def test_orphaned_objects_are_kept_despite_deletion_policy_delete() -> Non
     Controller(harness.kube, harness.context).on_event("World", "DELETED", world)
     await harness.once()
     assert data(harness) == before
-    assert len(harness.kube.names("PersistentVolumeClaim")) == 4
+    assert len(harness.kube.names("PersistentVolumeClaim")) == 2
 
 
 async def test_deleting_a_world_without_a_genesis_leaves_nothing_behind() -> None:
     harness = Harness()
     artifact = {"configMapKeyRef": {"name": "absent", "key": "counter.wasm"}}
     missing = [{"moduleId": "counter", "version": "1.0.0", "artifact": artifact}]
-    harness.apply("World", "aurora", validators={"replicas": 4}, genesis={"modules": missing})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2}, genesis={"modules": missing})
     assert harness.kube.names("Secret") != []
     await delete(harness)
     assert kinds(harness) == set()
@@ -280,21 +258,17 @@ async def test_adoption_waits_until_the_genesis_keys_and_volumes_are_restored(te
     others = {key: harness.kube.objects.pop(key) for key in list(harness.kube.objects) if key[0] in KEPT}
     volumes = {key: others.pop(key) for key in list(others) if key[0] == "PersistentVolumeClaim"}
     wish = {"annotations": {"agentworld.dev/adopt": uid}}
-    harness.apply("World", "aurora", wish, validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(wish, validators={"replicas": 4})
     assert uid in harness.message("World", "aurora", "Ready")
     harness.kube.objects.update(others)
     await harness.settle()
-    text = harness.message("World", "aurora", "Ready")
-    assert "ConfigMap aurora-genesis" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Ready"), "ConfigMap aurora-genesis") == text_snapshot
     assert kinds(harness) == {"World", "ConfigMap"}, "no key is made in place of those missing"
     harness.kube.objects.update(secrets)
     harness.kube.objects[("ConfigMap", "default", "aurora-genesis")] = genesis
     await harness.settle()
     text = harness.message("World", "aurora", "Ready")
-    assert "height 0" in text
-    assert text == text_snapshot
+    assert mentioning(text, "height 0") == text_snapshot
     harness.kube.objects.update(volumes)
     for _, _, name in volumes:
         harness.kube.merge("PersistentVolumeClaim", name, {"status": {"phase": "Lost"}})
@@ -333,12 +307,9 @@ async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(
     await delete(harness)
     keys = [("Secret", "default", f"aurora-{n}-{part}") for n in range(lost) for part in ("g1", "keys", "identity")]
     secrets = {key: harness.kube.objects.pop(key) for key in keys}
-    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}}, validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit({"annotations": {"agentworld.dev/adopt": uid}}, validators={"replicas": 4})
     if lost > 1:
-        text = harness.message("World", "aurora", "Ready")
-        assert "aurora-0, aurora-1" in text
-        assert text == text_snapshot
+        assert mentioning(harness.message("World", "aurora", "Ready"), "aurora-0, aurora-1") == text_snapshot
         harness.kube.objects.update(secrets)
         await harness.settle()
         assert data(harness) == before
@@ -348,8 +319,7 @@ async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(
 async def test_adoption_is_refused_if_the_world_id_differs() -> None:
     harness = await running(1, worldId="first")
     orphan(harness)
-    harness.apply("World", "aurora", validators={"replicas": 1}, worldId="second")
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1}, worldId="second")
     uid = harness.kube.read("ConfigMap", "aurora-genesis")["metadata"]["annotations"]["agentworld.dev/world-uid"]
     harness.kube.merge("World", "aurora", {"metadata": {"annotations": {"agentworld.dev/adopt": uid}}})
     await harness.settle()
@@ -362,12 +332,9 @@ async def test_adoption_with_fewer_replicas_keeps_the_keys_of_all_members() -> N
     harness = await running(4)
     before = data(harness)
     await delete(harness)
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     adopt_as_suggested(harness)
-    harness.apply("World", "aurora", validators={"replicas": 1})
     await harness.settle()
     assert data(harness) == before
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 4})
     assert harness.condition("World", "aurora", "Ready")[0] == "True"

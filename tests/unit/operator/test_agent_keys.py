@@ -186,14 +186,8 @@ async def test_a_ban_does_not_wait_for_the_reconcile_of_its_world(harness: Harne
 async def test_a_missing_crd_stops_neither_worlds_nor_modules(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
-    find, assign = harness.kube.find, AsyncMock(return_value=Plan({}))
-
-    async def find_others(kind: str, *arguments: Any, **options: Any) -> Any:
-        if kind == "AgentKey":
-            raise KubernetesError("no such resource", status=status)
-        return await find(kind, *arguments, **options)
-
-    monkeypatch.setattr(harness.kube, "find", find_others)
+    assign = AsyncMock(return_value=Plan({}))
+    harness.fail_lists(KubernetesError("no such resource", status=status), "AgentKey")
     monkeypatch.setattr(KeyAssigner, "assign", assign)
     async with operating(harness) as operator:
         await eventually(lambda: operator.agent_keys.queue.done > 0)

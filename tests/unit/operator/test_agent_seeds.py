@@ -9,7 +9,7 @@ import pytest
 from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_operator.reconcile.agent_seeds import group_by_secret
 from agentworld_operator.resources.objects import data_of
-from tests.unit.operator.buckets import BACKUP, IDENTITY, OLD, Buckets, lost_world, put_secret
+from tests.unit.operator.buckets import BACKUP, IDENTITY, Buckets, apply, lost_world, put_secret
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_key_backup import decrypted_backup
 
@@ -73,16 +73,8 @@ async def test_name_of_another_secret_is_reported(name: str) -> None:
 async def test_restore_recreates_seeds_and_reports_one_that_the_backup_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
     before, after, _, _ = await lost_world(agentKeySecrets=["folk"])
     Buckets(monkeypatch).fill("old", before, ("", 6))
-    after.apply(
-        "World",
-        "aurora",
-        validators={"replicas": 4},
-        storage={"objectStore": OLD},
-        backup=BACKUP,
-        restore={"identityRef": IDENTITY},
-        agentKeySecrets=["folk", "models"],
-    )
-    await after.settle()
+    apply(after, identityRef=IDENTITY)
+    await after.edit(agentKeySecrets=["folk", "models"])
     assert seed_of(after) == seed_of(before)
     assert "Secret models is missing" in after.message("World", "aurora", "Degraded")
 

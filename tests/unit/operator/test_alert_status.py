@@ -9,7 +9,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import AlertsState, LastAlert, ReplayState, SinkState
-from tests.unit.operator.harness import START_MS, Harness, running
+from tests.unit.operator.harness import START_MS, Harness, mentioning, running
 
 ALERTS = ("True", "AsExpected")
 
@@ -17,13 +17,6 @@ ALERTS = ("True", "AsExpected")
 def row(harness: Harness, name: str) -> dict[str, Any]:
     """Return a validator's row of ``status.replay``."""
     return next(row for row in harness.world["replay"] if row["targetNode"] == name)
-
-
-async def test_world_without_alerts_has_no_alert_or_replay_status() -> None:
-    harness = await running(4)
-    assert harness.world["deadLetters"] == 0
-    assert harness.condition("World", "aurora", "AlertsDelivered") == ALERTS
-    assert not {"replay", "alerts"} & harness.world.keys()
 
 
 async def test_alerts_are_counted_per_validator_and_in_total() -> None:
@@ -47,17 +40,13 @@ async def test_alerts_are_counted_per_validator_and_in_total() -> None:
 
 @pytest.mark.slow
 async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running(4)
+    harness = await running(2)
     dead = AlertsState(accepted=2, dead=2, sinks=(SinkState(name="webhook", error="refuses connections"),))
     harness.nodes.alerts = {"aurora-1": dead}
-    harness.apply("World", "aurora", replay={"suspend": True})
-    await harness.settle()
+    await harness.edit(replay={"suspend": True})
     assert harness.world["deadLetters"] == 2
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "DeadLettersGrowing")
-    says = harness.message("World", "aurora", "AlertsDelivered")
-    assert "aurora-1" in says
-    assert "webhook" in says
-    assert says == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "AlertsDelivered"), "aurora-1", "webhook") == text_snapshot
     for state in (dead, AlertsState(accepted=2, delivered=1, dead=1)):
         harness.nodes.alerts["aurora-1"] = state
         await harness.settle()
@@ -71,26 +60,25 @@ async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot
 
 
 async def test_replay_row_follows_the_interval_and_shows_the_advisor_decision() -> None:
-    harness = await running(4)
+    harness = await running(2)
     replay = ReplayState(last_ms=START_MS, replayed=3)
-    harness.nodes.alerts = {"aurora-2": AlertsState(accepted=9, dead=9, replay=replay)}
-    harness.apply("World", "aurora", replay={"suspend": False, "interval": "24h"})
-    await harness.settle()
-    shown = row(harness, "aurora-2")
+    harness.nodes.alerts = {"aurora-1": AlertsState(accepted=9, dead=9, replay=replay)}
+    await harness.edit(replay={"suspend": False, "interval": "24h"})
+    shown = row(harness, "aurora-1")
     assert (shown["lastReplayTime"], shown["nextReplayTime"]) == ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z")
     assert (shown["deadLetters"], shown["replayedTotal"]) == (9, 3)
     assert "decision" not in shown, "the numbers of the World count"
     advised = dataclasses.replace(replay, decision="80 a run")
-    harness.nodes.alerts["aurora-2"] = AlertsState(accepted=9, dead=9, replay=advised)
+    harness.nodes.alerts["aurora-1"] = AlertsState(accepted=9, dead=9, replay=advised)
     harness.apply("World", "aurora", replay={"interval": "12h"})
     await harness.once()
-    shown = row(harness, "aurora-2")
+    shown = row(harness, "aurora-1")
     assert shown["nextReplayTime"] == "2026-01-01T12:00:00Z"
     assert shown["decision"] == "80 a run"
 
 
 async def test_alerts_with_names_that_violate_the_schema_are_left_out_of_the_status() -> None:
-    harness = await running(4)
+    harness = await running(2)
     strange = tuple(
         LastAlert(node_id=name, code=code) for name, code in (("Ä", "x"), ("aurora-0", ""), ("a", "c" * 65))
     )

@@ -13,7 +13,7 @@ from agentworld_cli.commands.version import version
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.errors import NewerFormat
 from agentworld_node.storage.world_file import FORMAT
-from tests.unit.operator.harness import running
+from tests.unit.operator.harness import mentioning, running
 
 
 @pytest.mark.parametrize(("data_format", "is_replaced"), [(FORMAT, True), (0, True), (FORMAT + 1, False)])
@@ -49,9 +49,7 @@ async def test_the_canary_checks_the_data_format_of_the_running_validator(
     await harness.settle()
     assert (harness.kube.read("Pod", "aurora-0")["metadata"]["uid"] != old_uid) is is_replaced
     if not is_replaced:
-        text = harness.message("World", "aurora", "Progressing")
-        assert f"version {FORMAT + 1}" in text
-        assert text == text_snapshot
+        assert mentioning(harness.message("World", "aurora", "Progressing"), f"version {FORMAT + 1}") == text_snapshot
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 

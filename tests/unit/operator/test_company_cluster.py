@@ -40,8 +40,7 @@ def bundle(text: str) -> dict[str, Any]:
 async def test_bundle_is_reported_until_it_is_valid_and_needs_no_restart() -> None:
     harness = await running(1)
     uid = harness.kube.read("Pod", "aurora-0")["metadata"]["uid"]
-    harness.apply("World", "aurora", trust=TRUST)
-    await harness.settle()
+    await harness.edit(trust=TRUST)
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ReferenceUnusable")
     harness.kube.put(bundle("text"))
     assert await harness.needs_reconcile()
@@ -82,8 +81,7 @@ async def test_hibernation_without_a_grant_names_the_remedy(tmp_path: Path, monk
     async with private_cloud(tmp_path, monkeypatch) as cloud:
         harness = await running(1)
         store = {"bucket": "worlds", "endpoint": cloud.url, "credentials": "WorkloadIdentity"}
-        harness.apply("World", "aurora", hibernated=True, storage={"objectStore": store})
-        await harness.settle()
+        await harness.edit(hibernated=True, storage={"objectStore": store})
         assert "WORKLOAD_IDENTITY_GRANTS" in harness.world["storage"]["bucketProblem"]
         assert not harness.world["storage"]["bucketComplete"]
 
@@ -103,8 +101,7 @@ def test_grant_covers_only_its_namespace_and_location(change: dict[str, str]) ->
 @pytest.mark.slow
 async def test_pods_are_replaced_only_when_the_value_of_a_variable_changes() -> None:
     harness = await running(1)
-    harness.apply("World", "aurora", validators={"template": TEMPLATE}, gateway={"template": TEMPLATE})
-    await harness.settle()
+    await harness.edit(validators={"template": TEMPLATE}, gateway={"template": TEMPLATE})
     assert "PROXY needs Secret proxy" in harness.message("World", "aurora", "Degraded")
 
     async def pods() -> list[Any]:

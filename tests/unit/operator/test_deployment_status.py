@@ -86,8 +86,7 @@ async def update_validator_and_disconnect(kind: str) -> tuple[Harness, str]:
     old_uid = harness.nodes.nodes["aurora-0"].uid
     harness.apply(*WORLD, validators={"template": {"resources": {"requests": {"cpu": "11m"}}}})
     harness.nodes.slow_sync, harness.nodes.readiness = [pod], {pod: True}
-    for _ in range(10):
-        await harness.once()
+    await harness.passes(10)
     assert harness.nodes.nodes["aurora-0"].uid != old_uid
     assert verdict_of(harness, VALIDATOR) == "Current"
     return harness, pod
@@ -152,8 +151,7 @@ async def test_a_revocation_of_an_unknown_key_fails() -> None:
 @pytest.mark.parametrize("field", ["paused", "hibernated"])
 async def test_a_stopped_world_postpones_a_rotation_but_fails_a_revocation(field: str) -> None:
     harness = await running(1)
-    harness.apply(*WORLD, **{field: True})
-    await harness.settle()
+    await harness.edit(**{field: True})
     harness.apply(*KEY, generation=2)
     assert await wait(harness, KEY) == "Current"
     harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
@@ -174,7 +172,7 @@ async def test_a_world_that_is_created_stopped_is_reached_but_not_ready(field: s
     assert harness.condition(*WORLD, "Ready")[0] == "True"
 
 
-async def test_a_suspended_validator_is_reached_after_its_pod_has_stopped() -> None:
+async def test_a_suspended_validator_stays_a_member_and_is_reached_after_its_pod_has_stopped() -> None:
     harness = await running(4)
     harness.apply(*VALIDATOR, suspend=True)
     await harness.once()
@@ -182,6 +180,8 @@ async def test_a_suspended_validator_is_reached_after_its_pod_has_stopped() -> N
     assert await wait(harness, VALIDATOR) == "Current"
     assert harness.condition(*VALIDATOR, "Reconciling") == ("False", "Suspended")
     await assert_no_work_remains(harness)
+    assert ("aurora-0" in harness.kube.names("Pod"), "aurora-0" in harness.members) == (False, True)
+    assert (harness.status(*VALIDATOR)["phase"], harness.condition(*WORLD, "Ready")[0]) == ("Suspended", "True")
 
 
 @pytest.mark.parametrize(("deleted_at", "expected"), [("2026-01-01T00:00:00Z", "InProgress"), (None, "Current")])
@@ -191,8 +191,7 @@ async def test_hibernation_waits_for_an_ended_pod_only_if_it_is_terminating(
     harness = await running(1)
     name = "aurora-0" if deleted_at else "aurora-gateway-0"  # an evicted pod of a Deployment may stay for days
     pod = harness.kube.read("Pod", name)
-    harness.apply(*WORLD, hibernated=True)
-    await harness.settle()
+    await harness.edit(hibernated=True)
     harness.kube.put({**pod, "status": {"phase": "Succeeded" if deleted_at else "Failed"}})
     harness.kube.read("Pod", name)["metadata"]["deletionTimestamp"] = deleted_at
     await harness.once()

@@ -150,8 +150,7 @@ async def test_an_edit_is_acknowledged_once_it_is_recorded(key: Any, spec: Objec
         "exceeded quota" if name.startswith(f"aurora.{key[0].lower()}.") else ""
     )
     patch(harness, key, dict.fromkeys(spec) if is_taken_back else spec)
-    for _ in range(8):
-        await harness.once()
+    await harness.passes(8)
     assert not is_acknowledged(harness, key)
     assert harness.condition(*key, "Stalled") == ("True", "ObjectsRefused")
     assert f"Secret aurora.{key[0].lower()}.aurora-0" in harness.message(*key, "Degraded")

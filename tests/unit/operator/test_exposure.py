@@ -26,17 +26,6 @@ def degraded(harness: Harness) -> tuple[str, str]:
     return harness.condition("World", "aurora", "Degraded")
 
 
-def fail_to_list_routes(harness: Harness, status: int) -> None:
-    find = harness.kube.find
-
-    async def find_others(kind: str, namespace: str | None, **only: Any) -> list[Any]:
-        if kind in ("Ingress", "HTTPRoute"):
-            raise KubernetesError(f"status {status}", status=status)
-        return await find(kind, namespace, **only)
-
-    harness.kube.find = find_others  # type: ignore[method-assign]
-
-
 def admitted(port: int, **spec: Any) -> dict[str, list[Any]]:
     """Return the sources that each NetworkPolicy admits to a port. None stands for all sources."""
     topology = plan_world(world("aurora", observers={"replicas": 1, **spec.pop("observers", {})}, **spec), [], [])
@@ -54,18 +43,16 @@ def admitted(port: int, **spec: Any) -> dict[str, list[Any]]:
 
 async def test_routes_are_created_repaired_and_deleted_without_restarting_pods() -> None:
     harness = await running(1)
-    pods = {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
-    harness.apply("World", "aurora", gateway={"ingress": INGRESS, "httpRoute": ROUTE, "networkPolicyPeers": [AGENTS]})
-    await harness.settle()
+    pods = harness.uids()
+    await harness.edit(gateway={"ingress": INGRESS, "httpRoute": ROUTE, "networkPolicyPeers": [AGENTS]})
     assert harness.kube.read("HTTPRoute", NAME)["spec"]["parentRefs"] == ROUTE["parentRefs"]
 
     harness.kube.merge("Ingress", NAME, {"spec": {"rules": []}})
-    harness.apply("World", "aurora", gateway={"httpRoute": None, "service": {"port": 80}})
-    await harness.settle()
+    await harness.edit(gateway={"httpRoute": None, "service": {"port": 80}})
     (rule,) = harness.kube.read("Ingress", NAME)["spec"]["rules"]
     assert rule["http"]["paths"][0]["backend"] == {"service": {"name": NAME, "port": {"number": 80}}}
     assert harness.kube.names("HTTPRoute") == []
-    assert pods == {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
+    assert pods == harness.uids()
 
     harness.kube.remove("World", "aurora")
     assert harness.kube.names("Ingress") == []
@@ -76,13 +63,11 @@ async def test_ingresses_of_the_user_are_never_modified_and_do_not_block_pods(te
     for name in ("aurora", NAME):
         meta = {"name": name, "namespace": "default", "labels": {"agentworld.dev/world": "aurora"}}
         harness.kube.put({"kind": "Ingress", "metadata": meta, "spec": {}})
-    harness.apply("World", "aurora", gateway={"ingress": INGRESS})
-    await harness.settle()
+    await harness.edit(gateway={"ingress": INGRESS})
     assert (harness.condition("World", "aurora", "Ready")[0], degraded(harness)) == ("True", FAILED)
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
 
-    harness.apply("World", "aurora", gateway={"ingress": None})
-    await harness.settle()
+    await harness.edit(gateway={"ingress": None})
     assert degraded(harness) == HEALTHY
     assert [write for write in harness.kube.writes if " Ingress " in write] == []
 
@@ -92,12 +77,11 @@ async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(
     status: int, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await running(1)
-    fail_to_list_routes(harness, status)
+    harness.fail_lists(KubernetesError(f"status {status}", status=status), "Ingress", "HTTPRoute")
     await harness.settle()
     assert degraded(harness) == HEALTHY
 
-    harness.apply("World", "aurora", gateway={"httpRoute": ROUTE})
-    await harness.settle()
+    await harness.edit(gateway={"httpRoute": ROUTE})
     assert degraded(harness) == FAILED
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
     assert harness.outcome.is_waiting
@@ -123,8 +107,7 @@ async def test_refusal_by_the_gateway_is_reported_until_the_route_changes(text_s
     await harness.settle()
     assert degraded(harness) == FAILED
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
-    harness.apply("World", "aurora", gateway={"httpRoute": {"parentRefs": [{"name": "other"}]}})
-    await harness.settle()
+    await harness.edit(gateway={"httpRoute": {"parentRefs": [{"name": "other"}]}})
     assert degraded(harness) == HEALTHY
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_operator.reconcile.last_run import FAILING_HASH, LAST_RUN
 from agentworld_operator.resources.objects import annotation, key_dir_secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 
 NAME = "aurora-0"
 SECRET = key_dir_secret(NAME)
@@ -27,25 +27,29 @@ def edit_template(harness: Harness, **template: Any) -> None:
     harness.apply("World", "aurora", validators={"template": template})
 
 
-async def run(harness: Harness, passes: int = 4) -> None:
-    for _ in range(passes):
-        await harness.once()
-
-
 async def lose(harness: Harness, name: str = NAME) -> None:
     """Remove a pod and all canaries while no operator runs."""
     for pod in harness.kube.names("Pod"):
         if pod == name or pod.endswith(".canary"):
             harness.kube.remove("Pod", pod)
     harness.restart()
-    await run(harness)
+    await harness.passes(4)
 
 
+@built_once
 async def with_typo() -> Harness:
     harness = await running(1, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
-    await run(harness)
+    await harness.passes(4)
+    return harness
+
+
+@built_once
+async def with_template(replicas: int, gateways: int) -> Harness:
+    """Return a World whose validators run with TEMPLATE. A single one got it by an update, which rewrote its record."""
+    harness = await running(1, gateway={"replicas": gateways}) if replicas == 1 else Harness()
+    await harness.edit(validators={"replicas": replicas, "template": TEMPLATE}, gateway={"replicas": gateways})
     return harness
 
 
@@ -58,9 +62,7 @@ async def with_typo() -> Harness:
     ],
 )
 async def test_lost_pod_returns_as_it_last_ran(mistake: str, replicas: int, gateways: int) -> None:
-    harness = await running(replicas, gateway={"replicas": gateways})
-    edit_template(harness, **TEMPLATE)
-    await harness.settle(limit=120)
+    harness = await with_template(replicas, gateways)
     names = [f"aurora-{number}" for number in range(replicas)]
     before, canaries = {name: spec_of(harness, name) for name in names}, [f"{name}.canary" for name in names]
     harness.nodes.bad_images = ["node:2"]
@@ -77,7 +79,7 @@ async def test_lost_pod_returns_as_it_last_ran(mistake: str, replicas: int, gate
             harness.nodes.unschedulable = canaries
         else:
             harness.kube.forbidden = [f"create Pod {name}" for name in canaries]
-    await run(harness)
+    await harness.passes(4)
     for name in (NAME, names[-1]):
         await lose(harness, name)
         assert spec_of(harness, name) == before[name]
@@ -94,9 +96,9 @@ async def test_world_that_waits_for_stuck_rollouts_keeps_its_image() -> None:
             harness.context.turns.take(other, now_ms=harness.now_ms)
             harness.context.turns.observe(other, outdated=(), image_fails=True, now_ms=harness.now_ms)
     harness.now_ms += 400_000
-    await run(harness)
+    await harness.passes(4)
     harness.kube.remove("Pod", NAME)
-    await run(harness)
+    await harness.passes(4)
     assert image_of(harness) == "node:1"
 
 
@@ -107,8 +109,7 @@ async def test_evicted_pod_returns_and_is_not_restarted_when_the_typo_is_undone(
     await harness.settle()
     returned = harness.kube.read("Pod", NAME)["metadata"]["uid"]
     assert (returned != evicted, image_of(harness)) == (True, "node:1")
-    harness.apply("World", "aurora", image={"tag": None})
-    await harness.settle()
+    await harness.edit(image={"tag": None})
     assert harness.kube.read("Pod", NAME)["metadata"]["uid"] == returned
     assert harness.condition("World", "aurora", "Progressing")[1] == "AsExpected"
     assert not annotation(harness.kube.read("Secret", SECRET), FAILING_HASH)
@@ -127,7 +128,7 @@ async def test_new_template_is_used(case: str) -> None:
     harness = await with_typo()
     if case == "hibernation":
         harness.apply("World", "aurora", hibernated=True)
-        await run(harness)
+        await harness.passes(4)
         harness.apply("World", "aurora", hibernated=False)
     elif case == "OnDelete":
         harness.apply("World", "aurora", updateStrategy={"type": "OnDelete"})
@@ -148,7 +149,7 @@ async def test_record_is_not_used_after_another_image_has_run() -> None:
     harness.kube.remove("Pod", NAME)
     await harness.once()
     harness.apply("World", "aurora", image={"tag": "2"})
-    await run(harness)
+    await harness.passes(4)
     assert image_of(harness) == "node:3"
     await lose(harness)
     assert image_of(harness) == "node:2", "node:1 may be unable to read the data"

@@ -20,9 +20,8 @@ from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.reconcile.poll import poll_statuses
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 from tests.unit.operator.operating import operating, reconciled, time_passing
-from tests.unit.operator.test_tenants import fail_lists
 from tests.waiting import eventually
 
 PAGER = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager", "key": "token"}}}
@@ -33,11 +32,11 @@ def writes_since(harness: Harness, start: int) -> Counter[str]:
     return Counter(write for write in harness.kube.writes[start:] if not write.endswith(".operator"))
 
 
+@built_once
 async def with_referenced_secret() -> Harness:
     harness = await running(1)
     harness.kube.put(secret("pager", token=b"one"))
-    harness.apply("World", "aurora", revocation={"delivery": {"sinks": [PAGER]}})
-    await harness.settle()
+    await harness.edit(revocation={"delivery": {"sinks": [PAGER]}})
     return harness
 
 
@@ -102,7 +101,7 @@ async def test_changes_during_a_gap_in_the_watches_are_found() -> None:
 async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_world_that_wants_it() -> None:
     harness = await running(1)
     find, requests = harness.kube.find, []
-    fail_lists(harness, "HTTPRoute", KubernetesError("not found", status=404))
+    harness.fail_lists(KubernetesError("not found", status=404), "HTTPRoute")
     failing_find = harness.kube.find
     harness.kube.find = lambda kind, *rest, **options: requests.append(kind) or failing_find(kind, *rest, **options)
     async with operating(harness) as operator:
@@ -182,15 +181,8 @@ def put_observed(harness: Harness, kind: str, name: str, spec: dict[str, Any]) -
     harness.kube.put({**resource, "status": {"observedGeneration": 1, "phase": "Ready"}})
 
 
-async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    harness, order = Harness(), []
-
-    async def reconcile_world(_context: Any, _namespace: str, name: str) -> Outcome:
-        order.append(name)
-        await asyncio.sleep(0.1)
-        return Outcome()
-
-    monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
+async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(order: list[str]) -> None:
+    harness = Harness()
     for number in range(10, 40):
         put_observed(harness, "World", f"w{number}", {})
     put_observed(harness, "World", "w40", {"gateway": {"access": {"tokens": [{"name": "team"}]}}})
@@ -255,17 +247,8 @@ async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_
         await eventually(lambda: harness.kube.names("Role") and harness.kube.names("Ingress"), seconds=1)
 
 
-async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_the_others(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    harness, order = Harness(), []
-
-    async def reconcile_world(_context: Any, _namespace: str, name: str) -> Outcome:
-        order.append(name)
-        await asyncio.sleep(1)
-        return Outcome()
-
-    monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
+async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_the_others(order: list[str]) -> None:
+    harness = Harness()
     for number in range(10, 30):
         put_observed(harness, "MembershipKey", f"w{number}", {"world": f"w{number}"})
     async with operating(harness, workers=1):

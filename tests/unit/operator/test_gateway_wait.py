@@ -23,8 +23,7 @@ def gateways_of(harness: Harness) -> list[str]:
 
 
 async def add_gateways(cluster: Cluster) -> list[str]:
-    cluster.harness.apply("World", "aurora", gateway={"replicas": 2})
-    await cluster.harness.settle()
+    await cluster.harness.edit(gateway={"replicas": 2})
     cluster.harness.nodes.height = ACTIVATION_HEIGHT
     return gateways_of(cluster.harness)
 

@@ -85,8 +85,7 @@ async def test_certificate_follows_the_names_without_a_restart() -> None:
     harness = await running(1, gateway=GENERATED)
     bundle, restarts = published(harness), [*harness.nodes.restarts]
     exposure = {"hosts": ["a.example", "10.1.2.3"], "ingress": {"host": "b.example"}, "service": {"type": "NodePort"}}
-    harness.apply("World", "aurora", gateway=exposure)
-    await harness.settle()
+    await harness.edit(gateway=exposure)
     balancer = {"loadBalancer": {"ingress": [{"hostname": "lb.example"}, {"ip": "2001:DB8:0::1"}]}}
     harness.kube.objects["Service", "default", "aurora-gateway"]["status"] = balancer
     await harness.settle()
@@ -96,8 +95,7 @@ async def test_certificate_follows_the_names_without_a_restart() -> None:
     (tls,) = harness.kube.read("Ingress", "aurora-gateway")["spec"]["tls"]
     assert entry(harness, tls["secretName"], "tls.crt") == served(harness)
 
-    harness.apply("World", "aurora", gateway=dict.fromkeys(exposure))
-    await harness.settle()
+    await harness.edit(gateway=dict.fromkeys(exposure))
     assert not {"a.example", "b.example", "192.0.2.1"} & set(describe_certificate(served(harness)).names)
     assert tls["secretName"] not in harness.kube.names("Secret")
     assert (published(harness), harness.nodes.restarts) == (bundle, restarts)
@@ -143,8 +141,8 @@ async def test_refused_write_is_reported_and_postpones_the_new_ca(refused: tuple
     harness = await running(1, gateway=GENERATED)
     client, first = Client(harness), published(harness)
     harness.kube.forbidden = ["patch {} {}".format(*refused)]
-    for _ in range(35):
-        harness.now_ms += 100 * DAY_MS
+    for days in (2700, *[100] * 8):  # the renewal of the CA is due after 2920 days
+        harness.now_ms += days * DAY_MS
         await harness.once()
         assert verifies(first, served(harness), now_ms=harness.now_ms)
     assert condition(harness, "Degraded")[0] == "True"
@@ -157,8 +155,7 @@ async def test_refused_write_is_reported_and_postpones_the_new_ca(refused: tuple
 async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported() -> None:
     harness = await running(1)
     write_secret(harness, KEY[1], {"mine": "yes"})
-    harness.apply("World", "aurora", gateway={"tls": {}})
-    await harness.settle()
+    await harness.edit(gateway={"tls": {}})
     assert (entry(harness, KEY[1], "mine"), condition(harness, "CertificateValid")[1]) == ("yes", "CertificateUnusable")
     assert not harness.nodes.nodes["aurora-gateway-0"].access.tls.chain, "it must not fall back to plain HTTP"
 
@@ -166,11 +163,9 @@ async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported() -> No
 @pytest.mark.parametrize("days", [400, 3640, 5000])
 async def test_world_recovers_from_an_outage_past_the_expiry(days: int) -> None:
     harness = await running(1, gateway=GENERATED)
-    harness.apply("World", "aurora", hibernated=True)
-    await harness.settle()
+    await harness.edit(hibernated=True)
     harness.now_ms += days * DAY_MS
-    harness.apply("World", "aurora", hibernated=False)
-    await harness.settle()
+    await harness.edit(hibernated=False)
     assert verifies(entry(harness, key="ca.crt"), served(harness), now_ms=harness.now_ms)
     assert condition(harness, "CertificateValid") == APPLIED
 
@@ -178,8 +173,7 @@ async def test_world_recovers_from_an_outage_past_the_expiry(days: int) -> None:
 async def test_switch_to_a_secret_and_back_and_removal_leave_nothing_behind() -> None:
     harness = await running(1, gateway=GENERATED)
     first, authority, today = published(harness), Authority(), (harness.now_ms - unix_ms()) / DAY_MS
-    harness.apply("World", "aurora", gateway={"tls": {"secretRef": {"name": "tls"}}})
-    await harness.settle()
+    await harness.edit(gateway={"tls": {"secretRef": {"name": "tls"}}})
     assert entry(harness, key="ca.crt") == published(harness) == first, "the Secret is still missing"
     own = authority.issue([HOST], from_day=today - 1, to_day=today + 90)
     write_secret(harness, "tls", {"tls.crt": own.chain, "tls.key": own.private_key, "ca.crt": authority.pem})
@@ -187,30 +181,25 @@ async def test_switch_to_a_secret_and_back_and_removal_leave_nothing_behind() ->
     assert (served(harness), entry(harness, key="ca.crt")) == (own.chain, authority.pem)
     assert KEY[1] not in harness.kube.names("Secret")
 
-    harness.apply("World", "aurora", gateway={"tls": {"secretRef": None}})
-    await harness.settle()
+    await harness.edit(gateway={"tls": {"secretRef": None}})
     both = entry(harness, key="ca.crt")
     assert (served(harness), authority.pem in both) == (own.chain, True)
     harness.now_ms += MIN_OVERLAP_MS
     await harness.settle()
     assert verifies(both, served(harness), now_ms=harness.now_ms)
 
-    harness.apply("World", "aurora", gateway={"tls": None})
-    await harness.settle()
+    await harness.edit(gateway={"tls": None})
     assert set(data_of(harness.kube.read(*TOKEN))) == {"token", "generation", "gateway"}
     assert entry(harness, key="gateway") == f"http://{HOST}:8080"
     assert not {KEY[1], BUNDLE[1]} & {*harness.kube.names("Secret"), *harness.kube.names("ConfigMap")}
 
 
-@pytest.mark.parametrize("section", ["gateway", "observers"])
-@pytest.mark.parametrize("kind", ["NodePort", "LoadBalancer"])
+@pytest.mark.parametrize(("section", "kind"), [("gateway", "LoadBalancer"), ("observers", "NodePort")])
 async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section: str, kind: str) -> None:
     harness = await running(1)
-    harness.apply("World", "aurora", **{section: {"replicas": 1, "service": {"type": kind}}})
-    await harness.settle()
+    await harness.edit(**{section: {"replicas": 1, "service": {"type": kind}}})
     assert verifies(published(harness), served(harness), now_ms=harness.now_ms)
-    harness.apply("World", "aurora", **{section: {"service": {"loadBalancerEndsTls": True}}})
-    await harness.settle()
+    await harness.edit(**{section: {"service": {"loadBalancerEndsTls": True}}})
     assert harness.world["endpoints"]["gateway"].startswith("http://")
     assert (policy_of(harness).tls, KEY[1] in harness.kube.names("Secret")) == (None, False)
 
@@ -228,9 +217,7 @@ async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address(
 async def test_paused_world_can_opt_out_before_any_pod_changes() -> None:
     harness = await running(1)
     restarts = [*harness.nodes.restarts]
-    harness.apply("World", "aurora", paused=True, gateway={"service": {"type": "NodePort"}})
-    await harness.settle()
+    await harness.edit(paused=True, gateway={"service": {"type": "NodePort"}})
     assert condition(harness, "Degraded")[0] == "False"
-    harness.apply("World", "aurora", paused=False, gateway={"service": {"loadBalancerEndsTls": True}})
-    await harness.settle()
+    await harness.edit(paused=False, gateway={"service": {"loadBalancerEndsTls": True}})
     assert (harness.nodes.restarts, KEY[1] in harness.kube.names("Secret")) == (restarts, False)

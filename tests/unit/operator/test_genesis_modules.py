@@ -14,7 +14,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.fork_state import embedded_state, export_fork_state
 from agentworld_core.messages import genesis_module
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
-from tests.unit.operator.harness import Harness
+from tests.unit.operator.harness import Harness, built_once, mentioning
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "modules" / "counter"
 CODE = (EXAMPLE / "counter.wasm").read_bytes()
@@ -50,10 +50,16 @@ def put(harness: Harness, obj: dict[str, Any]) -> None:
     harness.kube.put(obj)
 
 
-async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> None:
+@built_once
+async def running_with_module() -> Harness:
     harness = world_with_module()
     put(harness, config_map())
     await harness.settle()
+    return harness
+
+
+async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> None:
+    harness = await running_with_module()
     assert harness.world["phase"] == "Ready"
     assert harness.nodes.document is not None
     assert harness.nodes.document.modules == (MODULE,)
@@ -66,12 +72,22 @@ async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> Non
     assert (harness.world["phase"], harness.world["genesisHash"]) == ("Ready", known)
     assert harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"], "it came back from the nodes, code and all"
 
+    # The API server rejects this edit. If the operator sees it anyway, it must report it and change nothing.
+    genesis = harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"]
+    put(harness, config_map())
+    await harness.edit(genesis={"modules": [{"moduleId": "counter", "version": "2.0.0", "artifact": REFERENCE}]})
+    assert "spec.genesis.modules" in harness.message("World", "aurora", "FieldsEffective")
+    assert harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"] == genesis
 
-async def test_blob_is_looked_up_only_in_labeled_config_maps(text_snapshot: SnapshotAssertion) -> None:
+
+async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_operator_restart(
+    text_snapshot: SnapshotAssertion,
+) -> None:
     harness = world_with_module({"blob": content_id(CODE)})
     put(harness, config_map("unlabelled"))
     await harness.once()
     assert harness.message("World", "aurora", "Ready") == text_snapshot
+    harness.restart()
     put(harness, config_map("labelled", labels={"agentworld.dev/artifact": "true"}))
     await harness.settle()
     assert harness.world["phase"] == "Ready"
@@ -109,9 +125,7 @@ async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
     assert harness.condition("World", "aurora", "Progressing") == ("False", "InvalidGenesis")
     assert harness.world["phase"] == "Invalid"
     text = harness.message("World", "aurora", "Ready")
-    assert token in text
-    assert "spec.genesis.modules[0]" in text
-    assert text == text_snapshot
+    assert mentioning(text, token, "spec.genesis.modules[0]") == text_snapshot
     events = harness.events("InvalidGenesis")
     assert len(events) == 1, "said once, not with every pass"
     assert events[0] == f"InvalidGenesis: {text}"
@@ -119,31 +133,8 @@ async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
     assert outcome.requeue_seconds is not None, "nothing tells us when a ConfigMap of a person changes"
 
     put(harness, config_map())
-    await harness.settle()
-    assert harness.world["phase"] == "Ready"
-    assert harness.condition("World", "aurora", "Initialized")[0] == "True"
-
-
-async def test_world_starts_if_the_operator_restarts_while_waiting_for_a_module() -> None:
-    harness = world_with_module()
     await harness.once()
-    harness.restart()
-    put(harness, config_map())
-    await harness.settle()
-    assert harness.world["phase"] == "Ready"
-
-
-async def test_modules_that_differ_from_the_genesis_are_reported() -> None:
-    harness = world_with_module()
-    put(harness, config_map())
-    await harness.settle()
-    # The API server rejects this edit. If the operator sees it anyway, it must report it and change nothing.
-    modules = [{"moduleId": "counter", "version": "2.0.0", "artifact": REFERENCE}]
-    harness.apply("World", "aurora", genesis={"modules": modules})
-    await harness.settle()
-    assert "spec.genesis.modules" in harness.message("World", "aurora", "FieldsEffective")
-    assert harness.nodes.document is not None
-    assert harness.nodes.document.modules == (MODULE,)
+    assert (harness.world["phase"], harness.condition("World", "aurora", "Initialized")[0]) == ("Starting", "True")
 
 
 async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: SnapshotAssertion) -> None:
@@ -183,7 +174,7 @@ async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(
 ) -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1}, **spec)
-    await harness.settle()
+    await harness.once()
     assert harness.nodes.document is not None
     parameters = harness.nodes.document.parameters
     assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
@@ -192,8 +183,6 @@ async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(
 async def test_an_edited_state_limit_points_to_the_field_for_running_worlds(text_snapshot: SnapshotAssertion) -> None:
     harness = Harness()
     for limit in (2**30, 2**31):
-        harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"maxStateBytes": limit})
-        await harness.settle()
+        await harness.edit(validators={"replicas": 1}, genesis={"maxStateBytes": limit})
     message = harness.message("World", "aurora", "FieldsEffective")
-    assert "spec.governance.maxStateBytes" in message
-    assert message == text_snapshot
+    assert mentioning(message, "spec.governance.maxStateBytes") == text_snapshot

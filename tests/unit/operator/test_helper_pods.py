@@ -92,8 +92,7 @@ def test_helper_is_not_repelled_by_the_nodes_whose_labels_it_has(kind: str) -> N
 
 
 async def test_a_build_does_not_take_over_a_foreign_service_account(cluster: Cluster) -> None:  # noqa: F811
-    metadata = {"name": "aurora.build", "namespace": "default"}
-    cluster.kube.put({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata})
+    cluster.harness.put("ServiceAccount", "aurora.build")
     await cluster.once()
     assert "ownerReferences" not in cluster.kube.read("ServiceAccount", "aurora.build")["metadata"]
     assert "foreign ServiceAccount aurora.build" in str(cluster.harness.status("WorldModule", "town"))

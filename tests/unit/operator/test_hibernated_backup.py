@@ -5,6 +5,8 @@ Nodes upload their last blocks while they shut down and cannot report that, so t
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
@@ -12,23 +14,28 @@ from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.owners import CLAIM, OBJECTION, OWNER, Record
 from agentworld_core.errors import NotAvailable
 from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, Buckets, put_secret, settings
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, mentioning, running
 from tests.unit.operator.test_instance import recreate
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
 
 
-async def stopped(buckets: Buckets, *, saved: int, problem: str = "") -> Harness:
-    """Return a World that was hibernated at height 9, whose bucket has the blocks up to ``saved``."""
+@built_once
+async def at_height_9(problem: str) -> Harness:
     harness = await running(2, backup=BACKUP, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.height, harness.nodes.bucket_height = 9, 7
     harness.nodes.bucket_problem = problem
     await harness.settle()
     assert harness.world["storage"]["bucketHeight"] == 7
+    return harness
+
+
+async def stopped(buckets: Buckets, *, saved: int, problem: str = "") -> Harness:
+    """Return a World that was hibernated at height 9, whose bucket has the blocks up to ``saved``."""
+    harness = await at_height_9(problem)
     buckets.fill("new", harness, ("", saved))
-    harness.apply("World", "aurora", hibernated=True)
-    await harness.settle()
+    await harness.edit(hibernated=True)
     assert harness.kube.names("Pod") == []
     return harness
 
@@ -62,12 +69,9 @@ async def test_blocks_of_another_instance_do_not_count(
 
 @pytest.mark.slow
 async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object, **__: object) -> None:
-        raise NotAvailable("access denied")
-
     buckets = Buckets(monkeypatch)
     with monkeypatch.context() as patch:
-        patch.setattr(ObjectStore, "sizes", refuse)
+        patch.setattr(ObjectStore, "sizes", Mock(side_effect=NotAvailable("access denied")))
         harness = await stopped(buckets, saved=9, problem="access denied")
         assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
         assert harness.world["storage"]["bucketProblem"] == "access denied"
@@ -89,20 +93,14 @@ async def test_blocks_missing_from_the_bucket_are_reported(
     harness = await stopped(Buckets(monkeypatch), saved=8)
     assert harness.world["storage"]["bucketHeight"] == 8
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
-    text = harness.message("World", "aurora", "Degraded")
-    assert "8" in text
-    assert "storage.bucketHeight" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "8", "storage.bucketHeight") == text_snapshot
 
 
 @pytest.mark.slow
 async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def away(*_: object, **__: object) -> None:
-        raise NotAvailable("cannot be reached")
-
-    monkeypatch.setattr(ObjectStore, "sizes", away)
+    monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=NotAvailable("cannot be reached")))
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == 7
     assert "could not check" in harness.world["storage"]["bucketProblem"]

@@ -39,8 +39,7 @@ def recreate(harness: Harness, *kinds: str, with_status: bool = False) -> None:
 async def adopt(harness: Harness) -> None:
     uid = harness.kube.read("ConfigMap", "aurora-genesis")["metadata"]["annotations"]["agentworld.dev/world-uid"]
     harness.now_ms += 60_000
-    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}}, validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit({"annotations": {"agentworld.dev/adopt": uid}}, validators={"replicas": 1})
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
@@ -104,8 +103,7 @@ async def test_copy_leaves_the_host_name_to_a_running_original(is_original_runni
     route = {"parentRefs": [{"name": "edge"}], "hostnames": ["b.example"]}
     original = await running(1, gateway={"ingress": {"host": "a.example"}, "httpRoute": route})
     harness = original.copy()
-    original.apply("World", "aurora", hibernated=not is_original_running)
-    await original.settle()
+    await original.edit(hibernated=not is_original_running)
     for obj in original.kube.objects.values():
         obj["metadata"]["namespace"] = "production"
     harness.context = dataclasses.replace(harness.context, find_named=lambda *key: [original.kube.read(*key)])
@@ -115,8 +113,7 @@ async def test_copy_leaves_the_host_name_to_a_running_original(is_original_runni
     await harness.settle()
     expected = [] if is_original_running else ["aurora-gateway"]
     assert harness.kube.names("Ingress") == harness.kube.names("HTTPRoute") == expected
-    harness.apply("World", "aurora", gateway={"ingress": {"host": "drill.example"}})
-    await harness.settle()
+    await harness.edit(gateway={"ingress": {"host": "drill.example"}})
     assert harness.kube.names("Ingress") == ["aurora-gateway"]
 
 

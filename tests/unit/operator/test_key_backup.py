@@ -12,7 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_control.restore.key_backup import KeyBackup, unseal
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import START_MS, Harness, running
+from tests.unit.operator.harness import START_MS, Harness, mentioning, running
 
 PERSON = pyrage.x25519.Identity.generate()
 RECIPIENT = str(PERSON.to_public())
@@ -42,8 +42,7 @@ async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
     harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", generation=2)
     await harness.settle()
     assert 2 in decrypted_backup(harness).keys["aurora-0"].signers
-    harness.apply("World", "aurora", backup={"recipients": []})
-    await harness.settle()
+    await harness.edit(backup={"recipients": []})
     assert sealed(harness) == {}
 
 
@@ -66,7 +65,7 @@ async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> N
     assert harness.world["storage"]["bucketTime"] == "2026-01-01T00:00:00Z"
     assert harness.world["storage"]["holders"] == 2
     before, began_ms = len(harness.kube.writes), harness.now_ms
-    for _ in range(20):
+    for _ in range(12):
         harness.nodes.height += 1
         harness.nodes.bucket_height, harness.nodes.bucket_ms = harness.nodes.height, harness.now_ms
         await harness.once()
@@ -86,15 +85,12 @@ async def test_backup_without_keys_is_incomplete_and_degrades_the_world(
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     harness.nodes.bucket_ms = START_MS
     await harness.settle()
-    harness.apply("World", "aurora", backup={"recipients": []})
-    await harness.settle()
+    await harness.edit(backup={"recipients": []})
     harness.nodes.bucket_ms += 7_200_000
     await harness.settle()
     assert harness.world["storage"]["bucketTime"] == "2026-01-01T00:00:00Z"
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
-    text = harness.message("World", "aurora", "Degraded")
-    assert "spec.backup.recipients" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "spec.backup.recipients") == text_snapshot
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 

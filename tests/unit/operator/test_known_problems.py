@@ -23,8 +23,7 @@ async def test_equivocation_stays_until_the_key_is_no_longer_trusted() -> None:
     await harness.settle()
     harness.nodes.proofs = []
     for hibernated in (True, False):
-        harness.apply("World", "aurora", hibernated=hibernated)
-        await harness.settle()
+        await harness.edit(hibernated=hibernated)
         assert degraded(harness).startswith("Equivocation: aurora-2 has signed")
     harness.apply("MembershipKey", "aurora-2", revoked=[{"keyId": proof.first.key_id, "reason": "Compromised"}])
     await harness.settle()
@@ -33,11 +32,11 @@ async def test_equivocation_stays_until_the_key_is_no_longer_trusted() -> None:
 
 @pytest.mark.slow
 async def test_current_fault_comes_before_a_last_known_state_and_causes_no_further_write() -> None:
-    harness = await running(4, backup=BACKUP, storage={"objectStore": NEW})
+    harness = await running(2, backup=BACKUP, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.bucket_problem = "access denied"
     await harness.settle()
-    harness.nodes.unreachable = [f"aurora-{number}" for number in range(4)]
+    harness.nodes.unreachable = [f"aurora-{number}" for number in range(2)]
     await harness.settle()
     assert degraded(harness).startswith("NodesNotReady")
     assert "NotBackedUp: access denied. This is the last known state" in degraded(harness)
@@ -45,8 +44,7 @@ async def test_current_fault_comes_before_a_last_known_state_and_causes_no_furth
     harness.restart()
     await harness.once()
     assert harness.kube.writes[before:] == []
-    harness.apply("World", "aurora", storage={"objectStore": None}, backup=None)
-    await harness.settle()
+    await harness.edit(storage={"objectStore": None}, backup=None)
     assert "NotBackedUp" not in degraded(harness)
 
 

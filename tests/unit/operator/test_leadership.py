@@ -18,7 +18,7 @@ from agentworld_operator.settings import Settings
 from tests.effort import few_of
 from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.operating import KEY, create_controller, operating, reconciled
+from tests.unit.operator.operating import KEY, create_controller, let_election_lapse, operating, reconciled
 from tests.waiting import eventually
 
 NAMESPACE = "default"
@@ -315,13 +315,8 @@ async def test_a_late_renewal_only_postpones_the_work_that_is_due() -> None:
     harness = await running(1)
     async with operating(harness, relist_seconds=3600) as operator:
         await reconciled(operator)
-        done, election = operator.queue.done, operator.leadership.election
-
-        async def overloaded(*_: Any) -> Any:
-            raise KubernetesError("too many requests", status=429)
-
-        harness.kube.patch = overloaded
-        await eventually(lambda: election.term is None, pause=1)
+        done = operator.queue.done
+        await let_election_lapse(harness, operator)
         del harness.kube.patch
         await asyncio.sleep(30)
         assert (operator.queue.done, len(operator.outcomes)) == (done, 1)

@@ -12,7 +12,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from tests.unit.operator.fake_nodes import FakeNodes
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, mentioning, running
 from tests.unit.operator.test_adoption import adopt_as_suggested, delete
 
 
@@ -22,6 +22,7 @@ def recorded_height(harness: Harness) -> int:
     return int(settings.get("reached", 0))
 
 
+@built_once
 async def with_blocks(height: int = 411) -> Harness:
     harness = await running(4)
     assert recorded_height(harness) == 0, "a new world begins at once"
@@ -46,9 +47,7 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapsho
     for condition in ("Ready", "QuorumAvailable"):
         assert harness.condition("World", "aurora", condition) == ("False", "BlocksLost")
     assert harness.condition("World", "aurora", "Degraded") == ("True", "BlocksLost")
-    text = harness.message("World", "aurora", "Ready")
-    assert "411" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Ready"), "411") == text_snapshot
     assert len(harness.events("BlocksLost")) == 1
     assert harness.world["head"]["height"] == 411
     harness.nodes.slow_sync, harness.nodes.height = [], 411
@@ -61,8 +60,7 @@ async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_star
     harness = await with_blocks()
     await delete(harness)
     lose_all(harness)
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 4})
     adopt_as_suggested(harness)
     before = len(harness.nodes.restarts)
     while len(harness.nodes.restarts) == before:
@@ -114,9 +112,7 @@ async def test_world_continues_from_older_blocks_only_with_the_continue_at_annot
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
     says = harness.message("World", "aurora", "Ready")
-    assert "401" in says
-    assert "411" in says
-    assert says == text_snapshot
+    assert mentioning(says, "401", "411") == text_snapshot
     for wrong in ("399", "411", "yes", ""):
         harness.kube.merge("World", "aurora", {"metadata": {"annotations": {"agentworld.dev/continue-at": wrong}}})
         await harness.settle()
@@ -140,10 +136,11 @@ async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() ->
     noted = recorded_height(harness)
     for _ in range(5):
         harness.nodes.commit(100)
-        await harness.settle()
+        await harness.once()
+        harness.now_ms += 55_000
     assert recorded_height(harness) == noted
     harness.kube.remove("Pod", "aurora-2")
-    await harness.settle()
+    await harness.once()
     assert recorded_height(harness) == 911
 
 
@@ -154,10 +151,10 @@ async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
     await harness.settle()
     noted = recorded_height(harness)
     harness.nodes.commit(100)
-    await harness.settle()
+    await harness.passes(2)
     assert recorded_height(harness) == noted
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": False}})
-    await harness.settle()
+    await harness.once()
     assert recorded_height(harness) == 511
 
 
@@ -173,8 +170,7 @@ async def test_documented_reset_starts_a_new_world_with_a_new_genesis() -> None:
             harness.kube.remove(kind, name)
     harness.nodes = FakeNodes(harness.kube)
     harness.restart()
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert harness.world["genesisHash"] != lost
     assert recorded_height(harness) == 0

@@ -11,30 +11,14 @@ import pytest
 
 from agentworld_control.operator_lease import LEASE
 from agentworld_operator import controller
-from agentworld_operator.controller import Controller
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.outcome import Outcome
 from agentworld_operator.resources.objects import MANAGER, WORLD_UID
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.operating import KEY, operating, reconciled
+from tests.unit.operator.operating import KEY, let_election_lapse, operating, reconciled
 from tests.unit.operator.test_fleet import put_observed
-from tests.unit.operator.test_tenants import fail_lists
 from tests.waiting import eventually
-
-
-@pytest.fixture
-def order(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Replace the reconcile of a World with one that only records its name."""
-    names: list[str] = []
-
-    async def reconcile_world(_context: Any, _namespace: str, name: str) -> Outcome:
-        names.append(name)
-        await asyncio.sleep(0.1)
-        return Outcome()
-
-    monkeypatch.setattr(controller, "reconcile_world", reconcile_world)
-    return names
 
 
 def delay(harness: Harness, method: str, seconds: float) -> None:
@@ -46,16 +30,6 @@ def delay(harness: Harness, method: str, seconds: float) -> None:
         return await send(*arguments)
 
     setattr(harness.kube, method, send_slowly)
-
-
-async def let_election_lapse(harness: Harness, operator: Controller) -> None:
-    """Make the patches fail until the election's Lease is overdue. ``del harness.kube.patch`` ends that."""
-
-    async def overloaded(*_: Any) -> Any:
-        raise KubernetesError("too many requests", status=429)
-
-    harness.kube.patch = overloaded
-    await eventually(lambda: operator.leadership.election.term is None, pause=1)
 
 
 async def test_all_worlds_of_a_namespace_start_when_the_first_one_has_claimed_it(order: list[str]) -> None:
@@ -204,7 +178,7 @@ async def test_a_watch_that_outlasts_a_forbidden_list_is_not_reported_as_broken(
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
-        fail_lists(harness, "World", KubernetesError("forbidden", status=403))
+        harness.fail_lists(KubernetesError("forbidden", status=403), "World")
         await operator.scopes[None].relist()
         del harness.kube.find
         for _ in range(3):
@@ -216,7 +190,7 @@ async def test_the_watches_restart_once_without_a_kind_that_has_become_forbidden
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
-        fail_lists(harness, "AgentKey", KubernetesError("forbidden", status=403))
+        harness.fail_lists(KubernetesError("forbidden", status=403), "AgentKey")
         for is_first in (True, False):
             operator.caches.restart_watches.clear()
             await operator.scopes[None].relist()

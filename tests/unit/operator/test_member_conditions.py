@@ -43,10 +43,11 @@ async def test_blocked_rotation_reports_its_cause(cause: str) -> None:
     assert harness.condition(*KEY, "Ready") == ready[cause]
 
 
-async def test_a_scheduled_rotation_that_is_due_while_no_node_answers_is_pending() -> None:
+async def test_while_no_node_answers_a_validators_health_is_unknown_and_a_due_rotation_is_pending() -> None:
     harness = await running(1)
     harness.apply(*KEY, rotation={"interval": "1h", "overlap": "1m"})
     await stop_nodes(harness, "NodesUnreachable")
+    assert harness.condition(*VALIDATOR, "Degraded") == ("Unknown", "NodesUnreachable")
     harness.now_ms += 3_600_000
     await harness.once()
     assert harness.condition(*KEY, "Rotating") == ("True", "NodesUnreachable")
@@ -106,8 +107,7 @@ async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_ne
     harness, first, second = Harness(), generate(), generate()
     harness.kube.put(secret("mine", private_pem=first.pem()))
     harness.apply(*KEY, world="aurora", validator="aurora-0", secretRef={"name": "mine"})
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert harness.condition(*KEY, "Degraded") == HEALTHY
     harness.kube.merge("Secret", "mine", {"data": {"private.pem": base64.b64encode(second.pem()).decode()}})
     await harness.settle()
@@ -129,6 +129,9 @@ async def test_the_status_lists_a_mistyped_key_id_so_that_it_can_be_removed() ->
     harness.apply(*KEY, revoked=[{"keyId": "0" * 32}])
     await harness.settle()
     assert harness.status(*KEY)["unknownKeyIds"] == ["0" * 32]
+    assert harness.condition(*KEY, "RevocationsConverged") == ("False", "UnknownKey")
+    assert "0" * 32 in harness.message("World", "aurora", "RevocationsConverged")
+    assert (len(harness.events("UnknownKey")), harness.events("KeyRevoked")) == (1, [])
     await stop_nodes(harness, "NodesUnreachable")
     assert harness.status(*KEY)["unknownKeyIds"] == ["0" * 32]
     harness.apply(*KEY, revoked=[])
@@ -178,12 +181,6 @@ async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str)
     assert not {"phase", "lag"} & harness.status(*VALIDATOR).keys()
 
 
-async def test_unreachable_validator_has_an_unknown_degraded_condition() -> None:
-    harness = await running(1)
-    await stop_nodes(harness, "NodesUnreachable")
-    assert harness.condition(*VALIDATOR, "Degraded") == ("Unknown", "NodesUnreachable")
-
-
 @pytest.mark.parametrize("cause", ["nodes_stopped", "secret_forbidden"])
 async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(
     cause: str, text_snapshot: SnapshotAssertion
@@ -195,8 +192,7 @@ async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(
         harness.kube.forbidden = ["create Secret second-g1"]
     harness.apply(*key, world="aurora", purpose="Governance")
     harness.apply("World", "aurora", governance={"keys": ["aurora-governance", "second"]})
-    for _ in range(3):
-        await harness.once()
+    await harness.passes(3)
     assert harness.condition(*key, "Degraded") == HEALTHY
     await wait_five_minutes(harness)
     assert harness.condition(*key, "Degraded") == ("True", "ProgressDeadlineExceeded")

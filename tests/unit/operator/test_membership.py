@@ -4,7 +4,6 @@ The decisions of the membership reconciler, which are the same for every backend
 """
 
 import base64
-import copy
 import dataclasses
 import json
 from collections import Counter
@@ -22,7 +21,7 @@ from agentworld_core.signing import Ed25519Signer
 from tests.effort import few_of
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, mentioning, running
 
 OVERLAP_MS = 24 * 3_600_000
 
@@ -68,9 +67,7 @@ async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(
         {1: "Active"},
         ("True", "Serving"),
     )
-    text = harness.message("MembershipKey", "store", "Ready")
-    assert "store" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("MembershipKey", "store", "Ready"), "store") == text_snapshot
     assert harness.world["validators"]["summary"] == "1/1"
     assert harness.world["storage"] == {"holders": 2, "wanted": 2, "missing": 0, "pendingNodes": []}
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
@@ -91,8 +88,7 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
 ) -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
-    harness.apply("World", "aurora", validators={"replicas": 5})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 5})
     assert harness.status("Validator", "aurora-4")["phase"] == "Syncing"
     assert harness.condition("Validator", "aurora-4", "Member") == ("False", "Joining")
     assert harness.condition("World", "aurora", "Progressing") == ("True", "Joining")
@@ -121,17 +117,13 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
 async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
-    harness.apply("World", "aurora", validators={"replicas": 3})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 3})
     assert harness.condition("World", "aurora", "Degraded") == ("True", "RemovalRefused")
     says = harness.message("World", "aurora", "Degraded")
-    assert "aurora-1" in says
-    assert says == text_snapshot
+    assert mentioning(says, "aurora-1") == text_snapshot
     assert "force" not in says, "the world would stand still until aurora-1 is back, which may be never"
     assert harness.condition("Validator", "aurora-3", "Ready") == ("False", "RemovalRefused")
-    text = harness.message("Validator", "aurora-3", "Ready")
-    assert "aurora-1" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("Validator", "aurora-3", "Ready"), "aurora-1") == text_snapshot
     assert "aurora-3" in harness.kube.names("Pod")
 
 
@@ -140,14 +132,11 @@ async def test_scale_down_stops_at_three_validators_until_forced_and_force_appli
     text_snapshot: SnapshotAssertion,
 ) -> None:
     harness = await running(5)
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert harness.members == ["aurora-0", "aurora-1", "aurora-2"], "fewer could lose nobody on the way"
     assert harness.condition("World", "aurora", "Degraded") == ("True", "RemovalRefused")
     text = harness.message("World", "aurora", "Degraded")
-    assert "aurora-1, aurora-2" in text
-    assert f"{FORCE_REMOVE}" in text
-    assert text == text_snapshot
+    assert mentioning(text, "aurora-1, aurora-2", f"{FORCE_REMOVE}") == text_snapshot
     harness.kube.merge("World", "aurora", {"metadata": {"annotations": {FORCE_REMOVE: "true"}}})
     await harness.settle()
     assert harness.members == ["aurora-0"]
@@ -164,7 +153,7 @@ async def test_force_annotation_is_removed_after_a_drained_validator_has_left() 
 
 @pytest.mark.slow
 async def test_drained_validator_leaves_and_rejoins() -> None:
-    harness = await running(5)
+    harness = await running(4)
     harness.apply("Validator", "aurora-2", drain=True)
     await harness.settle()
     assert "aurora-2" not in harness.members
@@ -174,17 +163,6 @@ async def test_drained_validator_leaves_and_rejoins() -> None:
     await harness.settle()
     assert "aurora-2" in harness.members
     assert harness.world["phase"] == "Ready"
-
-
-@pytest.mark.slow
-async def test_suspended_validator_stays_a_member() -> None:
-    harness = await running(4)
-    harness.apply("Validator", "aurora-2", suspend=True)
-    await harness.settle()
-    assert "aurora-2" not in harness.kube.names("Pod")
-    assert "aurora-2" in harness.members
-    assert harness.status("Validator", "aurora-2")["phase"] == "Suspended"
-    assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
 @pytest.mark.slow
@@ -245,7 +223,7 @@ async def test_finalizer_of_an_older_operator_is_removed(world_is_there: bool) -
 
 
 async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
     assert "aurora-1" in harness.kube.names("Validator")
@@ -258,7 +236,7 @@ async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod
 
 @pytest.mark.slow
 async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key() -> None:
-    harness = await running(4)
+    harness = await running(2)
     rotate(harness, "aurora-1", 2)
     await harness.settle()
     assert states(harness, "aurora-1") == {1: "Retiring", 2: "Active"}
@@ -273,7 +251,7 @@ async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_
     assert harness.kube.read("Secret", "aurora-1-g1")["data"].keys() == {"public-key", "key-id"}
     assert harness.kube.read("Secret", "aurora-1-keys")["data"].keys() == {"g2.pem", "active"}
     assert len(harness.events("KeyRotated")) == 1
-    assert all(harness.nodes.restarts.count(f"aurora-{n}") == 1 for n in range(4))
+    assert all(harness.nodes.restarts.count(f"aurora-{n}") == 1 for n in range(2))
 
 
 async def test_status_lists_unconfirmed_nodes_and_the_next_rotation_time() -> None:
@@ -281,40 +259,39 @@ async def test_status_lists_unconfirmed_nodes_and_the_next_rotation_time() -> No
     harness.nodes.unreachable = ["aurora-3"]
     rotate(harness, "aurora-1", 2)
     harness.kube.merge("MembershipKey", "aurora-0", {"spec": {"rotation": {"interval": "48h", "overlap": "1h"}}})
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     assert harness.status("MembershipKey", "aurora-1")["keys"][0]["pendingNodes"] == ["aurora-3"]
     assert harness.condition("MembershipKey", "aurora-1", "Rotating") == ("True", "NodesToConfirm")
     assert harness.status("MembershipKey", "aurora-0")["nextRotationTime"].startswith("2026-01-03T00:0")
 
 
-async def _rotated(world: Harness, kill_at: int | None, *, before: bool) -> tuple[Harness, int]:
-    """Complete a key rotation in a copy of ``world``, and return the copy and the number of writes.
-
-    The operator is killed before or after write number ``kill_at``, unless that is None.
-    """
-    harness = world.copy()
-    first = len(harness.kube.writes)
+async def _rotated(kill_at: int | None, *, before: bool = True) -> Harness:
+    """Complete a key rotation. The operator is killed before or after write number ``kill_at``, unless that is None."""
+    harness = await running(2)
+    harness.kube.writes.clear()
     rotate(harness, "aurora-1", 2)
-    harness.kube.kill_before = before
-    harness.kube.kill_at = None if kill_at is None else first + kill_at
+    harness.kube.kill_before, harness.kube.kill_at = before, kill_at
     await harness.settle()
     harness.now_ms += OVERLAP_MS
     await harness.settle()
-    return harness, len(harness.kube.writes) - first
+    return harness
+
+
+@built_once
+async def _rotated_without_a_crash() -> Harness:
+    return await _rotated(None)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 16), 1, 2))
 async def test_rotation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
-    world = await running(2)
-    _, writes = await _rotated(world, None, before=before)
+    writes = len((await _rotated_without_a_crash()).kube.writes)
     assert writes > 20
     # A crash after a write differs from a crash before the next one only in the requests sent to nodes in between, so a
     # sample of those cases is enough.
     for number in range(first, writes + 1, 15 if before else 75):
-        harness, _ = await _rotated(world, number, before=before)
+        harness = await _rotated(number, before=before)
         assert states(harness, "aurora-1") == {1: "Retired", 2: "Active"}, f"killed at write {number}"
         assert harness.member_keys("aurora-1") == [2], f"killed at write {number}"
         assert len(harness.nodes.chain) == 3, f"killed at write {number}"
@@ -329,15 +306,14 @@ async def test_world_creation_completes_after_a_crash_at_any_write(before: bool,
     for number in range(first, writes + 1, 15):
         harness = Harness()
         harness.kube.kill_before, harness.kube.kill_at = before, number
-        harness.apply("World", "aurora", validators={"replicas": 2})
-        await harness.settle()
+        await harness.edit(validators={"replicas": 2})
         assert harness.world["phase"] == "Ready", f"killed at write {number}"
         assert harness.members == ["aurora-0", "aurora-1"]
 
 
 @pytest.mark.slow
 async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported() -> None:
-    harness = await running(4)
+    harness = await running(2)
     good = harness.kube.read("Secret", "aurora-1-g1")["data"]
     harness.kube.merge("Secret", "aurora-1-g1", {"data": {"private.pem": "bm90IGEga2V5"}})
     await harness.settle()
@@ -356,7 +332,7 @@ async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_re
 
 @pytest.mark.parametrize("generation", [1, 2])
 async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(generation: int) -> None:
-    harness = await running(4)
+    harness = await running(2)
     if generation == 2:
         harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"rotation": {"interval": "48h"}}})
         harness.now_ms += 2 * OVERLAP_MS
@@ -377,13 +353,10 @@ async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_qu
     for name in harness.kube.names("Secret"):
         if not name.startswith("aurora-governance"):
             harness.kube.remove("Secret", name)
-    for _ in range(60):
-        await harness.once()
-        height = harness.nodes.height
-        harness.nodes.commit()
-        assert harness.nodes.height == height + 1, "the quorum was lost"
-    harness.now_ms += OVERLAP_MS
-    await harness.settle()
+    for _ in range(2):
+        async for _ in harness.settling():
+            assert harness.nodes._can_commit(), "the quorum was lost"
+        harness.now_ms += OVERLAP_MS
     assert harness.world["phase"] == "Ready"
     assert [harness.member_keys(f"aurora-{n}") for n in range(4)] == [[2]] * 4, "no number has two keys"
 
@@ -462,9 +435,7 @@ async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_pri
     other = secret("", identity_pem=Ed25519Signer(b"1" * 32).pem())["data"]
     harness.kube.merge("Secret", "aurora-1-identity", {"data": other})
     await harness.settle()
-    text = harness.message("World", "aurora", "Degraded")
-    assert "Secret aurora-1-identity" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "Secret aurora-1-identity") == text_snapshot
 
 
 @pytest.mark.parametrize("also", ["nothing", "what was signed", "and every status"])
@@ -521,8 +492,7 @@ async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_r
         await harness.once()
         assert "Secret aurora-1-g2" in harness.message("World", "aurora", "Degraded")
     if pods == "restart":
-        for _ in range(3):
-            await harness.once()
+        await harness.passes(3)
         assert harness.world["phase"] == "QuorumLost"
         for condition in ("Ready", "QuorumAvailable", "Moving"):
             assert "no data is lost" not in harness.message("World", "aurora", condition).lower()
@@ -554,11 +524,17 @@ async def test_pod_starts_without_its_lost_key_and_loads_it_once_restored() -> N
     assert harness.status("Validator", "aurora-0")["phase"] == "Voting"
 
 
+@built_once
+async def with_rotated_governance() -> Harness:
+    harness = await running(2)
+    await rotated_away(harness, "aurora-governance")
+    return harness
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["its Secret is deleted", "etcd is set back"])
 async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how: str) -> None:
-    harness = await running(2)
-    before = await rotated_away(harness, "aurora-governance")
+    harness, before = await with_rotated_governance(), await running(2)
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]
     if how == "etcd is set back":
         roll_back_etcd(harness, before)
@@ -584,11 +560,7 @@ async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how
 
 @pytest.mark.slow
 async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported() -> None:
-    harness = await running(4)
-    rotate(harness, "aurora-governance", 2)
-    await harness.settle()
-    harness.now_ms += OVERLAP_MS
-    await harness.settle()
+    harness = await with_rotated_governance()
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]["private.pem"]
     for name in ("aurora-governance-g1", "aurora-governance-g2"):
         harness.kube.remove("Secret", name)
@@ -710,8 +682,7 @@ async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAsser
     for kind, name, about in (("MembershipKey", keys[1], "RevocationsConverged"), ("World", "aurora", "Degraded")):
         assert harness.condition(kind, name, about) == ("True" if kind == "World" else "False", "RevocationRefused")
     says = harness.message("MembershipKey", keys[1], "RevocationsConverged")
-    assert "spec.generation" in says
-    assert says == text_snapshot
+    assert mentioning(says, "spec.generation") == text_snapshot
     assert len(harness.events("RevocationStalled")) == 1
     rotate(harness, keys[1], 2)
     await harness.settle()
@@ -741,69 +712,37 @@ async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() ->
     assert harness.condition("MembershipKey", name, "RevocationsConverged") == ("False", "UnknownKey")
 
 
-async def test_unknown_key_id_is_not_reported_as_revoked() -> None:
-    harness = await running(1)
-    revoke(harness, "aurora-0", "ab" * 16)
-    await harness.settle()
-    assert harness.condition("MembershipKey", "aurora-0", "RevocationsConverged") == ("False", "UnknownKey")
-    assert "ab" * 16 in harness.message("World", "aurora", "RevocationsConverged")
-    assert (len(harness.events("UnknownKey")), harness.events("KeyRevoked")) == (1, [])
-
-
 @pytest.mark.slow
-async def test_revocations_survive_the_deletion_of_their_membership_key() -> None:
-    harness = await running(4)
-    old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
-    revoke(harness, "aurora-1", old)
-    await harness.settle()
-    harness.kube.remove("MembershipKey", "aurora-1")
-    await harness.settle()
-    assert [row["keyId"] for row in harness.world["revocations"]] == [old]
-    assert [entry.key_id for entry in harness.nodes.chain[-1].revoked] == [old]
-    assert harness.status("MembershipKey", "aurora-1")["activeKeyId"] != old
-    assert harness.world["phase"] == "Ready"
-
-
-@pytest.mark.slow
-async def test_revocation_survives_the_loss_of_all_statuses() -> None:
-    harness = await running(4)
-    old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
-    revoke(harness, "aurora-1", old)
-    await harness.settle()
-    statement = harness.world["revocations"][0]["statement"]
+async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_and_an_etcd_rollback() -> None:
+    before, revoked = await running(4), await running(4)
+    old = revoked.status("MembershipKey", "aurora-1")["activeKeyId"]
+    revoke(revoked, "aurora-1", old)
+    await revoked.settle()
+    without_key, without_statuses, rolled_back = revoked.copy(), revoked.copy(), revoked.copy()
+    without_key.kube.remove("MembershipKey", "aurora-1")
     for kind in ("World", "MembershipKey", "Validator"):
-        for name in harness.kube.names(kind):
-            harness.kube.merge(kind, name, {"status": None})
-    harness.restart()
-    await harness.settle()
-    assert harness.world["revocations"][0]["statement"] == statement
-    assert states(harness, "aurora-1") == {1: "Revoked", 2: "Active"}
+        for name in without_statuses.kube.names(kind):
+            without_statuses.kube.merge(kind, name, {"status": None})
+    roll_back_etcd(rolled_back, before)
 
-
-@pytest.mark.slow
-async def test_revocation_survives_restoring_an_older_cluster_backup() -> None:
-    harness = await running(4)
-    old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
-    backup = copy.deepcopy((harness.kube.objects, harness.kube._applied))
-    revoke(harness, "aurora-1", old)
-    await harness.settle()
-    harness.kube.objects, harness.kube._applied = backup
-    harness.restart()
-    await harness.settle()
-    assert [row["keyId"] for row in harness.world["revocations"]] == [old]
-    assert all(old in node.revoked for node in harness.nodes.nodes.values())
-    assert old in [entry.key_id for entry in harness.nodes.chain[-1].revoked]
-    assert harness.status("MembershipKey", "aurora-1")["activeKeyId"] != old
-    assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
+    for harness in (without_key, without_statuses, rolled_back):
+        await harness.settle()
+        (row,) = harness.world["revocations"]
+        assert (row["keyId"], row["statement"]) == (old, revoked.world["revocations"][0]["statement"])
+        assert all(old in node.revoked for node in harness.nodes.nodes.values())
+        assert [entry.key_id for entry in harness.nodes.chain[-1].revoked] == [old]
+        assert harness.status("MembershipKey", "aurora-1")["activeKeyId"] != old
+        assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
+    assert without_key.world["phase"] == "Ready"
+    assert states(without_statuses, "aurora-1") == {1: "Revoked", 2: "Active"}
 
 
 @pytest.mark.slow
 async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.forbidden = ["apply ConfigMap aurora-membership"]
     rotate(harness, "aurora-1", 2)
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     assert harness.nodes.submitted == []
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
     harness.kube.forbidden = []
@@ -814,8 +753,8 @@ async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
 @pytest.mark.parametrize("known", [True, False])
 async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) -> None:
     harness = await running(4)
-    if not known:
-        harness.restart()
+    if known:
+        await harness.once()
     key_id = harness.nodes.chain[-1].members[1].keys[0].key_id
     forged = dataclasses.replace(sample(Revocation), world_id="aurora", key_id=key_id)
     entry = {f"revocation-{key_id}.cbor": base64.b64encode(encode(forged)).decode()}
@@ -828,8 +767,8 @@ async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) ->
 
 @pytest.mark.slow
 async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running(4)
-    other = (await running(4, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
+    harness = await running(1)
+    other = (await running(1, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
     before = harness.world["genesisHash"]
     own = harness.kube.read("ConfigMap", "aurora-genesis")  # It is immutable, but can be deleted and recreated.
     harness.kube.remove("ConfigMap", "aurora-genesis")

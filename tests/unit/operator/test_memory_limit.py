@@ -20,10 +20,6 @@ def set_limit(harness: Harness, limit: str) -> None:
     harness.apply("World", "aurora", validators={"template": {"resources": resources(limit)}})
 
 
-def pod_uid(harness: Harness) -> str:
-    return str(harness.kube.read("Pod", "aurora-0")["metadata"]["uid"])
-
-
 @pytest.mark.parametrize(
     ("before", "after", "peak_mib", "fits"),
     [
@@ -46,24 +42,24 @@ def test_only_a_lowered_limit_must_exceed_the_peak(
 
 async def test_only_validator_keeps_running_until_the_limit_fits() -> None:
     harness = await running(1)
-    harness.nodes.peak_memory_bytes, old_uid = 300 * MIB, pod_uid(harness)
+    harness.nodes.peak_memory_bytes, old_uid = 300 * MIB, harness.uids()["aurora-0"]
     set_limit(harness, "256Mi")
     await harness.settle()
     harness.now_ms += 60_000
     await harness.settle()
-    assert pod_uid(harness) == old_uid
+    assert harness.uids()["aurora-0"] == old_uid
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert "limit of 256Mi. Raise resources.limits.memory" in harness.message("World", "aurora", "Stalled")
 
     set_limit(harness, "512Mi")
     await harness.settle()
-    assert pod_uid(harness) != old_uid
+    assert harness.uids()["aurora-0"] != old_uid
     assert harness.condition("World", "aurora", "Stalled")[0] != "True"
 
 
 async def test_limit_that_admission_gives_the_canary_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await running(1)
-    harness.nodes.peak_memory_bytes, old_uid, step = 300 * MIB, pod_uid(harness), harness.nodes.step
+    harness.nodes.peak_memory_bytes, old_uid, step = 300 * MIB, harness.uids()["aurora-0"], harness.nodes.step
 
     def step_with_limit_range() -> None:
         if canary := harness.kube.objects.get(("Pod", "default", "aurora-0.canary")):
@@ -71,7 +67,6 @@ async def test_limit_that_admission_gives_the_canary_counts(monkeypatch: pytest.
         step()
 
     monkeypatch.setattr(harness.nodes, "step", step_with_limit_range)
-    harness.apply("World", "aurora", validators={"template": {"resources": {"requests": {"cpu": "50m"}}}})
-    await harness.settle()
-    assert pod_uid(harness) == old_uid
+    await harness.edit(validators={"template": {"resources": {"requests": {"cpu": "50m"}}}})
+    assert harness.uids()["aurora-0"] == old_uid
     assert "limit of 64Mi" in harness.message("World", "aurora", "Progressing")

@@ -133,16 +133,6 @@ class Cluster:
     def builds(self) -> int:
         return len([write for write in self.kube.writes if write.startswith("create Pod aurora.build")])
 
-    def fail_lists(self, status: int) -> None:
-        find = self.kube.find
-
-        async def failing(kind: str, *arguments: Any, **options: Any) -> Any:
-            if kind == "WorldModule":
-                raise KubernetesError("no", status=status)
-            return await find(kind, *arguments, **options)
-
-        self.kube.find = failing
-
 
 @pytest.fixture
 async def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
@@ -166,6 +156,7 @@ async def test_a_module_is_built_once_and_deployed_with_the_governance_key(clust
     assert [key.key_id for key in call["signers"]] == [key.key_id for key in cluster.harness.nodes.chain[-1].governance]
     assert call["checkpoint"] == call["revision"] == status["sourceHash"]
     assert cluster.harness.events().count("Active: town one is active since height 7") == 1
+    assert {row.get("observedGeneration") for row in status["conditions"]} == {1}
 
 
 async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster: Cluster) -> None:
@@ -331,12 +322,6 @@ async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster: Cluster,
     assert cluster.harness.status("WorldModule", "town")["observedGeneration"] == 1
 
 
-async def test_conditions_name_the_generation_that_they_describe(cluster: Cluster) -> None:
-    await cluster.settle()
-    rows = cluster.harness.status("WorldModule", "town")["conditions"]
-    assert {row.get("observedGeneration") for row in rows} == {1}
-
-
 async def test_a_module_is_not_ready_without_its_world(cluster: Cluster) -> None:
     await cluster.settle()
     cluster.harness.nodes.unreachable = ["aurora-0"]
@@ -438,7 +423,7 @@ async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster: 
 @pytest.mark.parametrize("status", [403, 404, 500])
 async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster: Cluster, status: int) -> None:
     await cluster.settle()
-    cluster.fail_lists(status)
+    cluster.harness.fail_lists(KubernetesError("no", status=status), "WorldModule")
     cluster.kube.remove("Pod", "aurora-0")
     async with operating(cluster.harness) as operator:
         await eventually(lambda: operator.modules.queue.done + operator.modules.queue.failed > 0)

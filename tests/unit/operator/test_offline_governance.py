@@ -19,11 +19,13 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_core.membership.drafts import Draft, read_draft
-from agentworld_core.messages import Genesis, Revocation
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer
 from tests.effort import few_of
-from tests.unit.operator.harness import Harness, built_once
+from tests.unit.core.membership.test_drafts import genesis as genesis_of_another_world
+from tests.unit.operator.harness import Harness, built_once, mentioning
+from tests.unit.operator.parties import waiting
 from tests.unit.operator.test_membership import revoke, rotate, states
 
 ADA, BOB, EVE, ZOE = (Ed25519Signer(bytes([number]) * 32) for number in (201, 202, 203, 204))
@@ -48,13 +50,6 @@ def patched_by(command: str, folder: Path) -> dict[str, Any]:
     subprocess.run(["bash", "-euo", "pipefail", "-c", command], cwd=folder, env=environment, check=True)
     patch: dict[str, Any] = json.loads((folder / "patch.json").read_text())
     return patch
-
-
-def waiting(harness: Harness) -> dict[str, Draft]:
-    if UNSIGNED_CONFIG_MAP not in harness.kube.names("ConfigMap"):
-        return {}
-    found = harness.kube.read("ConfigMap", UNSIGNED_CONFIG_MAP).get("binaryData") or {}
-    return {name: read_draft(base64.b64decode(data), file=name) for name, data in found.items()}
 
 
 def put(harness: Harness, name: str, draft: Draft) -> None:
@@ -92,15 +87,11 @@ async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_
     # The first round signs the membership directory, and the second the genesis that contains it.
     sign(harness, ADA)
     await harness.settle()
-    text = harness.message("World", "aurora", "Degraded")
-    assert "bob" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "bob") == text_snapshot
     assert "ada (" not in harness.message("World", "aurora", "Degraded").partition("Next")[0]
     sign(harness, BOB)
     await harness.settle()
-    text = harness.message("World", "aurora", "Degraded")
-    assert "ada" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "ada") == text_snapshot
     sign(harness, EVE)
     await harness.settle()
     assert harness.world["phase"] == "Ready"
@@ -118,11 +109,16 @@ async def test_suggested_patch_command_works_for_a_large_document(tmp_path: Path
     assert base64.b64decode(patch["binaryData"]["genesis.cbor"]) == document
 
 
+@built_once
+async def with_pending_scale_up() -> Harness:
+    harness = await running()
+    await harness.edit(validators={"replicas": 2})
+    return harness
+
+
 @pytest.mark.slow
 async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None:
-    harness = await running()
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
+    harness = await with_pending_scale_up()
     assert len(harness.members) == 1
     assert harness.nodes.submitted == []
     assert harness.condition("World", "aurora", "DirectoryConverged") == ("False", "SignaturesMissing")
@@ -153,10 +149,7 @@ async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssert
     sign(harness, BOB)
     await harness.settle()
     assert all(EVE.key_id in node.revoked for node in harness.nodes.nodes.values())
-    text = harness.message("MembershipKey", "eve", "Ready")
-    assert "publicKey" in text
-    assert "generation 2" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("MembershipKey", "eve", "Ready"), "publicKey", "generation 2") == text_snapshot
     # The membership directory that lists the revocation is a separate draft, which the revoked key may not sign.
     (draft,) = waiting(harness).values()
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])
@@ -193,14 +186,12 @@ async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(m
 
 @pytest.mark.slow
 async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signature() -> None:
-    harness = await running()
+    harness = await with_pending_scale_up()
     current = harness.nodes.chain[-1]
     statement = Revocation(
         world_id="aurora", key_id=EVE.key_id, reason="lost", revoked_at_ms=1, requester_id="ada", signatures=()
     )
     draft = Draft(document=statement, current=current)
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
     put(harness, "unsigned.cbor", draft)
     put(harness, "forged.cbor", dataclasses.replace(draft, document=dataclasses.replace(statement, world_id="other")))
     await harness.settle()
@@ -215,11 +206,9 @@ async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signatu
 
 @pytest.mark.slow
 async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_a_draft() -> None:
-    harness = await running()
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
+    harness = await with_pending_scale_up()
     ((name, draft),) = waiting(harness).items()
-    other = draft_of_another_world()
+    other = Draft(document=genesis_of_another_world())
     tampered: Sequence[tuple[str, Draft]] = [
         (name, draft.signed(ADA)),
         ("genesis.cbor", other.signed(BOB)),
@@ -237,21 +226,10 @@ async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_
     assert [lack.count for lack in waiting(harness)[name].lacks()] == [1]
 
 
-def draft_of_another_world() -> Draft:
-    from tests.unit.core.membership.test_drafts import genesis
-
-    made = genesis()
-    assert isinstance(made, Genesis)
-    return Draft(document=made)
-
-
 @pytest.mark.slow
 async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
-    harness = await running()
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    harness = await with_pending_scale_up()
+    await harness.edit(validators={"replicas": 1})
     assert [*waiting(harness)] == ["directory-2.cbor"]
     harness.kube.remove("ConfigMap", UNSIGNED_CONFIG_MAP)
     await harness.settle()
@@ -277,9 +255,7 @@ async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures()
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 10), 0, 1))
 async def test_no_signature_is_lost_after_a_crash_at_any_write(before: bool, first: int) -> None:
-    world = await running()
-    world.apply("World", "aurora", validators={"replicas": 2})
-    await world.settle()
+    world = await with_pending_scale_up()
     sign(world, ADA)
 
     async def finished(kill_at: int | None) -> tuple[Harness, int]:

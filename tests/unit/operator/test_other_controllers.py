@@ -37,12 +37,12 @@ async def test_only_a_new_value_of_the_annotation_restarts_pods(kind: str, name:
 
 @pytest.mark.slow
 async def test_restart_is_completed_although_its_annotation_is_removed_early() -> None:
-    harness = await running(4)
+    harness = await running(2)
     annotate(harness, "World", "aurora", **{RESTARTED_AT: "1"})
     await harness.once()
     annotate(harness, "World", "aurora", **{RESTARTED_AT: None})
-    await harness.settle(limit=120)
-    assert [harness.nodes.restarts.count(f"aurora-{number}") for number in range(4)] == [2] * 4
+    await harness.settle()
+    assert [harness.nodes.restarts.count(f"aurora-{number}") for number in range(2)] == [2, 2]
 
 
 async def test_restart_that_an_older_operator_has_served_is_not_repeated() -> None:
@@ -79,8 +79,7 @@ async def scale(harness: Harness, replicas: int) -> int:
 
 
 async def edit(harness: Harness, **spec: Any) -> int:
-    harness.apply("World", "aurora", **spec)
-    await harness.settle()
+    await harness.edit(**spec)
     return int(harness.kube.read("Deployment", GATEWAY)["spec"]["replicas"])
 
 

@@ -18,7 +18,7 @@ from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.operator import buckets, fake_nodes
-from tests.unit.operator.harness import Harness, built_once, running
+from tests.unit.operator.harness import Harness, built_once, mentioning, running
 from tests.unit.operator.parties import (
     ADDRESS,
     FETCHER,
@@ -37,8 +37,9 @@ from tests.unit.operator.parties import (
     with_card,
 )
 
+waiting_party = built_once(with_card)
 running_party = built_once(founder)
-"""Like ``founder``, but with a newly started operator, which has no outcome and no memory of the World yet."""
+"""Like ``with_card`` and ``founder``, but with a newly started operator, which has no outcome and no memory yet."""
 
 
 def world_message(harness: Harness, condition: str) -> str:
@@ -67,6 +68,11 @@ def ports_to_other_worlds(harness: Harness, policy: str) -> list[int | str]:
     return [port["port"] for rule in to_all for port in rule["ports"]]
 
 
+def sign_by_hand(harness: Harness, draft: Draft) -> None:
+    pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
+    hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
+
+
 def budget(harness: Harness) -> int:
     return harness.kube.read("PodDisruptionBudget", "aurora-validators")["spec"]["minAvailable"]
 
@@ -89,10 +95,7 @@ async def test_card_waits_for_the_load_balancer_address(text_snapshot: SnapshotA
     service = harness.kube.read("Service", "aurora-0-p2p")
     assert (service["spec"]["type"], service["metadata"]["annotations"]["example.org/kind"]) == ("LoadBalancer", "tcp")
     assert "card" not in harness.world
-    text = world_message(harness, "Ready")
-    assert "Service aurora-0-p2p" in text
-    assert "spec.join.addresses" in text
-    assert text == text_snapshot
+    assert mentioning(world_message(harness, "Ready"), "Service aurora-0-p2p", "spec.join.addresses") == text_snapshot
     harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
     await harness.settle()
     assert address_of(own_card(harness).members[0]) == "192.0.2.7:4001"
@@ -118,14 +121,17 @@ async def test_the_port_of_a_former_load_balancer_does_not_become_a_node_port() 
     assert spec["ports"][0]["nodePort"] in range(30_000, 32_768), "the API server accepts no other"
 
 
-async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
-    harness = await with_card()
+async def test_genesis_is_fetched_from_peers_by_a_temporary_pod_with_the_identity_of_the_first_validator() -> None:
+    harness = await waiting_party()
     genesis = founded(own_card(harness), *map(card, OTHERS))
-    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
-    await harness.settle()
+    await harness.edit(join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
     assert harness.outcome.requeue_seconds is not None
     assert (open_ports(harness, FETCHER, "egress"), open_ports(harness, FETCHER, "ingress")) == ([4300], [])
     assert ports_to_other_worlds(harness, FETCHER) == [4001, "p2p"]
+    spec = harness.kube.read("Pod", FETCHER)["spec"]
+    (container,), secret = spec["containers"], spec["volumes"][-1]["secret"]
+    path = f"{container['volumeMounts'][-1]['mountPath']}/{secret['items'][0]['path']}"
+    assert (secret["secretName"], container["args"][-1]) == ("aurora-0-identity", f"--identity-file={path}")
     ended = {"exitCode": 1, "message": "error: --peer: no peer answers"}
     state = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": ended}}
     harness.kube.merge("Pod", FETCHER, {"status": {"containerStatuses": [state]}})
@@ -137,23 +143,10 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod() -> None:
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
-async def test_party_fetches_the_genesis_with_the_identity_of_its_first_validator() -> None:
-    harness = await with_card()
-    harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["ada.example:4100"]})
-    await harness.settle()
-    spec = harness.kube.read("Pod", FETCHER)["spec"]
-    (container,) = spec["containers"]
-    secret = spec["volumes"][-1]["secret"]
-    assert secret["secretName"] == "aurora-0-identity"
-    path = f"{container['volumeMounts'][-1]['mountPath']}/{secret['items'][0]['path']}"
-    assert container["args"][-1] == f"--identity-file={path}"
-
-
 async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy() -> None:
     harness = await with_card(gateway={"access": {}})
     genesis = founded(own_card(harness), *map(card, OTHERS))
-    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["ada.example:4100"]})
-    await harness.settle()
+    await harness.edit(join={"genesisHash": genesis_hash(genesis), "peers": ["ada.example:4100"]})
     (container,) = harness.kube.read("Pod", FETCHER)["spec"]["containers"]
     assert "--access-file" in container["args"]
     assert container["startupProbe"]["httpGet"]["port"] == "internal"
@@ -163,10 +156,9 @@ async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy() -> 
 
 
 async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
-    harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
+    harness, alone = await waiting_party(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))
-    harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
-    await harness.settle()
+    await harness.edit(join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
     assert world_message(harness, "Initialized") == text_snapshot
     harness.apply("World", "aurora", worldId="aurora")
     await pin(harness, alone)
@@ -175,21 +167,17 @@ async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_
 
 
 async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_snapshot: SnapshotAssertion) -> None:
-    harness = await with_card()
+    harness = await waiting_party()
     cards = [own_card(harness), *map(card, OTHERS)]
     genesis, bare = founded(*cards), unsigned_genesis(*cards)
-    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(bare.document)})
-    await harness.settle()
+    await harness.edit(join={"genesisHash": genesis_hash(bare.document)})
     assert "kubectl agentworld sign aurora -n default --filename genesis.cbor" in world_message(harness, "Initialized")
     for draft in (bare, Draft(document=genesis)):
         hand_in(harness, draft)
         await harness.settle()
         text = world_message(harness, "Initialized")
-        assert "genesis.cbor" in text
-        assert "ConfigMap aurora-unsigned" in text
-        assert text == text_snapshot
-    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis)})
-    await harness.settle()
+        assert mentioning(text, "genesis.cbor", "ConfigMap aurora-unsigned") == text_snapshot
+    await harness.edit(join={"genesisHash": genesis_hash(genesis)})
     assert (harness.world["phase"], waiting(harness)) == ("Ready", {})
 
 
@@ -201,36 +189,31 @@ async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_
 async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
     join: Any, field: str, text_snapshot: SnapshotAssertion
 ) -> None:
-    harness = await founder()
+    harness = await running_party(1)
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
     harness.now_ms += 60_000
     adopt = {"annotations": {"agentworld.dev/adopt": uid}}
-    harness.apply("World", "aurora", adopt, worldId="commons", **({} if join is None else {"join": join}))
-    await harness.settle()
-    text = world_message(harness, "Degraded")
-    assert field in text
-    assert text == text_snapshot
+    await harness.edit(adopt, worldId="commons", **({} if join is None else {"join": join}))
+    assert mentioning(world_message(harness, "Degraded"), field) == text_snapshot
     assert harness.kube.names("Pod") == []
 
 
 async def test_card_keys_survive_the_deletion_of_the_world() -> None:
-    harness = await with_card()
+    harness = await waiting_party()
     before = harness.world["card"]
     harness.kube.remove("World", "aurora")
-    harness.apply("World", "aurora", worldId="commons", join={"addresses": [ADDRESS]})
-    await harness.settle()
+    await harness.edit(worldId="commons", join={"addresses": [ADDRESS]})
     assert harness.world["card"] == before
 
 
 async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party() -> None:
-    harness = await founder()
+    harness = await running_party(1)
     harness.nodes.commit(2)
     await harness.settle()
     before, spec = harness.world["card"], harness.kube.read("World", "aurora")["spec"]
     harness.kube.remove("World", "aurora")
-    harness.apply("World", "aurora", **spec)
-    await harness.settle()
+    await harness.edit(**spec)
     assert (harness.world["phase"], harness.world["card"]) == ("Ready", before)
 
 
@@ -253,21 +236,18 @@ async def test_status_reports_all_parties_and_the_local_validators(text_snapshot
     harness.nodes.away = ["bob-0", "eve-0"]
     await harness.settle()
     assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("QuorumLost", "2/4")
-    text = harness.events("QuorumLost")[0]
-    assert "bob-0, eve-0" in text
-    assert text == text_snapshot
+    assert mentioning(harness.events("QuorumLost")[0], "bob-0, eve-0") == text_snapshot
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
 @pytest.mark.slow
 async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
-    harness = await founder()
+    harness = await running_party(1)
     harness.nodes.commit()
     await harness.settle()
     harness.kube.writes.clear()
     harness.restart()
-    for _ in range(3):
-        await harness.once()
+    await harness.passes(3)
     assert (harness.kube.writes, harness.outcome.requeue_seconds) == ([], None)
     assert not await harness.needs_reconcile()
     for _ in range(8):
@@ -277,7 +257,7 @@ async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
 
 
 async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> None:
-    harness = await running_party()
+    harness = await running_party(1)
     others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
     assert addresses(harness) == ["aurora-0.aurora-peers:4001", *others]
     assert config(harness, "aurora-0.json")["lease"]["kind"] == "none"
@@ -287,24 +267,23 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     for policy in ("aurora-validators", "aurora-gateway"):
         assert open_ports(harness, policy, "egress") == [4100, 4200]
         assert ports_to_other_worlds(harness, policy) == [4001, "p2p"], "a NodePort is translated to the peer port"
-    harness.apply("World", "aurora", revocation={"delivery": {"sinks": [{"event": {}}]}})
-    await harness.settle()
+    await harness.edit(revocation={"delivery": {"sinks": [{"event": {}}]}})
     assert harness.kube.names("Lease") == ["aurora-sequencer"]
     assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
 
 
 @pytest.mark.slow
 async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
-    harness = await running_party()
+    harness = await running_party(1)
     assert "passes" not in config(harness, "settings.json")
-    harness.apply("World", "aurora", validators={"replicas": 2}, join={"addresses": [ADDRESS, "b.example:2"]})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2}, join={"addresses": [ADDRESS, "b.example:2"]})
     (added,) = [row["peer_id"] for row in config(harness, "peers.json") if row.get("node_id") == "aurora-1"]
     assert [*config(harness, "settings.json")["passes"]] == [added]
 
 
 async def test_new_address_of_another_party_is_signed_and_used_without_a_restart() -> None:
-    harness = await founder()
+    harness = await running_party(1)
+    await harness.once()
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
     moved = with_party_labels(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
     harness.nodes.propose(DirectoryChanges(members=[moved, *members[1:]]), "ada", "bob")
@@ -320,37 +299,31 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
 
 
 @pytest.mark.slow
-async def test_party_rotates_its_key_once_other_parties_have_signed() -> None:
-    harness = await running_party()
-    harness.apply("MembershipKey", "aurora-0", generation=2)
-    await harness.settle()
-    harness.nodes.cosign("ada", "bob")
-    await harness.settle()
-    assert harness.member_keys("aurora-0") == [1, 2]
-    assert len(harness.events("KeyRotated")) == 1
-
-
-async def test_party_is_not_done_until_the_others_have_signed_its_own_change() -> None:
-    harness = await running_party()
+async def test_party_is_not_done_with_its_own_changes_until_the_others_have_signed_them() -> None:
+    harness = await running_party(1)
     harness.apply("Validator", "aurora-0", weight=2)
     await harness.settle()
     assert harness.condition("World", "aurora", "Reconciling") == ("True", "SignaturesMissing")
     harness.nodes.cosign("ada", "bob")
     await harness.settle()
     assert harness.condition("World", "aurora", "Reconciling")[0] == "False"
+    harness.apply("MembershipKey", "aurora-0", generation=2)
+    await harness.settle()
+    harness.nodes.cosign("ada", "bob")
+    await harness.settle()
+    assert (harness.member_keys("aurora-0"), len(harness.events("KeyRotated"))) == ([1, 2], 1)
 
 
 async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
     text_snapshot: SnapshotAssertion,
 ) -> None:
-    harness = await running_party()
+    harness = await running_party(1)
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
     ((name, draft),) = waiting(harness).items()
     assert f"kubectl agentworld sign aurora -n default --document {name}" in world_message(harness, "Progressing")
     assert "eve-0" in harness.members
-    pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
-    hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
+    sign_by_hand(harness, draft)
     await harness.settle()
     (left,) = harness.events("ValidatorLeft")
     assert "eve-0" in left
@@ -361,8 +334,9 @@ async def test_membership_change_waits_for_a_manual_signature_and_shows_the_comm
 UPGRADE = DirectoryChanges(rules=5, reason="upgrade to protocol version 5")
 
 
+@built_once
 async def party_of_version(version: int) -> Harness:
-    harness = await with_card()
+    harness = await waiting_party()
     await pin(harness, founded(own_card(harness), *map(card, OTHERS), genesis={"rules": version}))
     return harness
 
@@ -370,8 +344,7 @@ async def party_of_version(version: int) -> Harness:
 @pytest.mark.slow
 async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
     harness = await party_of_version(4)
-    harness.apply("World", "aurora", governance={"rules": 5})
-    await harness.settle()
+    await harness.edit(governance={"rules": 5})
     assert "(upgrade to protocol version 5) is waiting for signatures" in world_message(harness, "Progressing")
     assert "spec.governance.rules" not in str(harness.world["conditions"]), "the field has an effect"
     for party, version in (("ada", 0), ("bob", 5)):
@@ -390,8 +363,7 @@ async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_
     harness.nodes.propose(UPGRADE, "eve")
     await harness.settle()
     assert (len(harness.nodes.chain), len(waiting(harness))) == (1, 3)
-    harness.apply("World", "aurora", governance={"rules": 5})
-    await harness.settle()
+    await harness.edit(governance={"rules": 5})
     assert [(item.rules, item.governance_threshold) for item in harness.nodes.chain] == [(0, 3), (5, 3)]
 
 
@@ -401,8 +373,7 @@ async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> Non
     harness.nodes.propose(UPGRADE, "ada")
     await harness.settle()
     (draft,) = waiting(harness).values()
-    pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
-    hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
+    sign_by_hand(harness, draft)
     await harness.settle()
     harness.nodes.propose(DirectoryChanges(), "ada", "bob", "eve")
     await harness.settle()
@@ -414,23 +385,27 @@ async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> Non
 
 async def test_no_upgrade_is_proposed_to_the_version_of_the_genesis() -> None:
     harness = await party_of_version(5)
-    harness.apply("World", "aurora", governance={"rules": 5})
-    await harness.settle()
+    await harness.edit(governance={"rules": 5})
     assert (harness.nodes.board, waiting(harness)) == ([], {})
 
 
 async def test_party_does_not_sign_an_upgrade_that_its_validator_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fake_nodes, "MAX_PROTOCOL_VERSION", 4)
     harness = await party_of_version(4)
-    harness.apply("World", "aurora", governance={"rules": 5})
-    await harness.settle()
+    monkeypatch.setattr(fake_nodes, "MAX_PROTOCOL_VERSION", 4)
+    await harness.edit(governance={"rules": 5})
     assert "spec.governance.rules: aurora-0 must first support" in world_message(harness, "Progressing")
     assert harness.nodes.board == []
 
 
-async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> None:
-    harness = await with_card()
+@built_once
+async def unadmitted_party() -> Harness:
+    harness = await waiting_party()
     await pin(harness, founded(*map(card, GOVERNANCE)))
+    return harness
+
+
+async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> None:
+    harness = await unadmitted_party()
     leaked = own_card(harness).governance.key_id
     harness.apply("MembershipKey", "aurora-governance", revoked=[{"keyId": leaked, "reason": "leaked"}])
     await harness.settle()
@@ -440,8 +415,7 @@ async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> N
 
 
 async def test_new_party_votes_once_its_card_is_admitted() -> None:
-    harness = await with_card()
-    await pin(harness, founded(*map(card, GOVERNANCE)))
+    harness = await unadmitted_party()
     assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
     assert "PodDisruptionBudget" not in {kind for kind, *_ in harness.kube.objects}
     new, before = own_card(harness), harness.nodes.chain[-1]
@@ -456,8 +430,7 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
     text_snapshot: SnapshotAssertion,
 ) -> None:
     harness = await founder(2, (*OTHERS, "zoe"))
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
     assert world_message(harness, "Progressing") == text_snapshot
@@ -470,9 +443,8 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
 
 @pytest.mark.slow
 async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running_party()
-    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
-    await harness.settle()
+    harness = await running_party(1)
+    await harness.edit({"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     assert harness.events("TransferRefused")[0] == text_snapshot
 
 
@@ -486,7 +458,7 @@ async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: Snaps
 async def test_disruption_budget_protects_the_local_pods_that_the_quorum_needs(
     replicas: int, away: Any, must_stay: int
 ) -> None:
-    harness = await founder(replicas)
+    harness = await running_party(replicas)
     harness.nodes.away = away
     await harness.settle()
     assert budget(harness) == must_stay
@@ -501,22 +473,22 @@ async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party()
 async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(
     text_snapshot: SnapshotAssertion,
 ) -> None:
-    harness = await running_party()
+    harness = await running_party(1)
     # The turn of the second of four parties.
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
     harness.nodes.away, harness.now_ms = ["eve-0"], turn_ms - 60_000
     harness.apply("World", "aurora", image={"tag": "2"})
-    while harness.now_ms < turn_ms + 60_000:
-        await harness.once()
-    text = world_message(harness, "Progressing")
-    assert "aurora-0" in text
-    assert "eve-0" in text
-    assert text == text_snapshot
+    for offset_ms in (-60_000, 0, 30_000):
+        harness.now_ms = turn_ms + offset_ms
+        await harness.settle()
+    harness.now_ms = turn_ms + 60_000
+    assert mentioning(world_message(harness, "Progressing"), "aurora-0", "eve-0") == text_snapshot
     harness.nodes.away = []
     await harness.settle()
     assert world_message(harness, "Progressing") == text_snapshot
     assert harness.nodes.restarts.count("aurora-0") == 1
-    harness.now_ms += int(1000 * harness.outcome.requeue_seconds) - 5_000
+    await harness.reconcile()
+    harness.now_ms += int(1000 * harness.outcome.requeue_seconds)
     await harness.settle()
     assert (harness.nodes.restarts.count("aurora-0"), harness.world["phase"]) == (2, "Ready")
 
@@ -539,20 +511,16 @@ async def test_party_with_if_missing_create_ignores_other_worlds_in_its_bucket(m
 async def test_party_is_restored_with_only_its_own_keys(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
-    before = await founder(backup=buckets.BACKUP)
+    before = await running_party(backup=buckets.BACKUP)
     genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)
     others = [Ed25519Signer(bytes([one.seed[0] + 10]) * 32) for one in GOVERNANCE.values()]
     store.fill("old", before, ("", 6), others=others)
-    harness = Harness()
+    harness = buckets.empty_cluster()
     harness.nodes = PartyNodes(harness.kube, "aurora")
     harness.restart()
-    for name, entries in buckets.SECRETS.items():
-        buckets.put_secret(harness, name, entries)
     join = {"genesisHash": genesis_hash(genesis), "addresses": [ADDRESS]}
     harness.apply("World", "aurora", worldId="commons", join=join, storage={"objectStore": buckets.OLD}, restore={})
-    text = await buckets.refusal(harness)
-    assert "aurora" in text
-    assert text == text_snapshot
+    assert mentioning(await buckets.refusal(harness), "aurora") == text_snapshot
     harness.apply("World", "aurora", restore={"identityRef": buckets.IDENTITY})
     harness.nodes.height = 6
     await harness.settle()
@@ -562,12 +530,10 @@ async def test_party_is_restored_with_only_its_own_keys(
 
 
 async def scale_up_and_back(replicas: int) -> Harness:
-    harness = await running_party()
+    harness = await running_party(1)
     addresses = [f"aurora.example:{4001 + number}" for number in range(replicas)]
-    harness.apply("World", "aurora", validators={"replicas": replicas}, join={"addresses": addresses})
-    await harness.settle()
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": replicas}, join={"addresses": addresses})
+    await harness.edit(validators={"replicas": 1})
     return harness
 
 
@@ -610,7 +576,7 @@ async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation()
 
 @pytest.mark.slow
 async def test_party_that_names_another_governance_key_is_told_to_revert() -> None:
-    harness = await running_party()
+    harness = await running_party(1)
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
     harness.apply("World", "aurora", governance={"keys": ["ops"]})
     harness.kube.remove("MembershipKey", "aurora-governance")

@@ -47,16 +47,14 @@ async def test_nodes_get_only_the_public_ticket_key_and_deleting_its_secret_repl
     assert {node.access.players.ticket_key for node in harness.nodes.nodes.values()} == {new_key.public_key}
     assert (new_key != key, harness.nodes.restarts) == (True, restarts)
 
-    harness.apply("World", "aurora", gateway={"access": {"players": None}})
-    await harness.settle()
+    await harness.edit(gateway={"access": {"players": None}})
     assert ("aurora-tickets" in harness.kube.names("Secret"), policy_of(harness).players) == (False, None)
 
 
 async def test_a_secret_of_the_user_never_becomes_the_ticket_key():
     harness = await running(1, gateway={"access": {}}, network={"peers": "Members"})
     write_secret(harness, "aurora-tickets", {"key": "ab" * 32})
-    harness.apply("World", "aurora", **with_players({}))
-    await harness.settle()
+    await harness.edit(**with_players({}))
     assert (policy_of(harness).players.ticket_key, condition(harness)) == ("", ("False", "TokenUnusable"))
     assert entry(harness, "aurora-tickets", "key") == "ab" * 32
 
@@ -97,29 +95,13 @@ async def test_the_cluster_and_other_issuers_each_get_their_keys_or_their_route(
     urls = ["https://id.example.com:8443", CLUSTER, "https://ci.example.com:9443"]
     issuers = [{"issuer": url, "audience": "aurora", "claims": {"sub": ["*"]}} for url in urls[1:]]
     trust = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
-    harness.apply("World", "aurora", **with_players({"issuer": urls[0], **REQUIRED, "issuers": issuers}, trust=trust))
-    await harness.settle()
+    await harness.edit(**with_players({"issuer": urls[0], **REQUIRED, "issuers": issuers}, trust=trust))
     players = policy_of(harness).players
     assert [bool(players.key_set_of(url)) for url in urls] == [False, True, False]
     assert players.issuer_keys == "", "the cluster's keys must not be trusted for the first issuer"
     assert ClusterIssuer().key_set_of(CLUSTER, players) == players.key_set_of(CLUSTER)
     assert (players.ca_bundle.strip(), condition(harness)) == (authority.pem.strip(), APPLIED)
     assert harness.kube.read("World", "aurora")["status"]["access"]["players"]["issuers"] == urls
-    egress = harness.kube.read("NetworkPolicy", "aurora-gateway")["spec"]["egress"]
-    assert {8443, 9443} <= {port["port"] for rule in egress for port in rule.get("ports", ())}
-
-
-async def test_nodes_can_reach_and_trust_another_issuer():
-    harness, authority = await running(1, **with_players({})), Authority()
-    serve_issuer(harness, "old")
-    bundle = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca", "namespace": "default"}}
-    harness.kube.put({**bundle, "data": {"ca.crt": authority.pem}})
-    trust = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
-    harness.apply("World", "aurora", **with_players({"issuer": "https://id.example.com:8443", **REQUIRED}, trust=trust))
-    await harness.settle()
-    players = policy_of(harness).players
-    assert (players.issuer_keys, players.ca_bundle.strip()) == ("", authority.pem.strip())
     for name in ("aurora-gateway", "aurora-validators"):
-        assert {"ports": [{"port": 8443, "protocol": "TCP"}]} in harness.kube.read("NetworkPolicy", name)["spec"][
-            "egress"
-        ]
+        egress = harness.kube.read("NetworkPolicy", name)["spec"]["egress"]
+        assert all({"ports": [{"port": port, "protocol": "TCP"}]} in egress for port in (8443, 9443))

@@ -35,10 +35,6 @@ def set_default_pull_secret(harness: Harness) -> None:
     harness.context = dataclasses.replace(harness.context, settings=settings)
 
 
-def pod_uids(harness: Harness) -> dict[str, str]:
-    return {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
-
-
 def test_pods_prefer_other_zones_without_a_constraint_that_needs_the_zone_label() -> None:
     for pod in node_pods():
         terms = [item["podAffinityTerm"] for item in pod["spec"]["affinity"]["podAntiAffinity"][PREFERRED]]
@@ -66,20 +62,18 @@ async def test_new_defaults_restart_no_running_pod(monkeypatch: pytest.MonkeyPat
     harness = Harness()
     with monkeypatch.context() as patch:
         patch.setattr(pod_base, "_affinity", lambda *_: {})
-        harness.apply("World", "aurora")
-        await harness.settle()
-    before = pod_uids(harness)
+        await harness.edit()
+    before = harness.uids()
     set_default_pull_secret(harness)
     await harness.settle()
-    assert pod_uids(harness) == before
+    assert harness.uids() == before
 
 
 @pytest.mark.slow
 async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_secret() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
-    harness.apply("World", "aurora")
-    await harness.settle()
+    await harness.edit()
     set_default_pull_secret(harness)
     await harness.settle()
     secrets = {name: pull_secrets_of(harness.kube.read("Pod", name)) for name in harness.kube.names("Pod")}
@@ -91,8 +85,7 @@ async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_se
 async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_secret() -> None:
     harness = await running(1, gateway={"replicas": 0})
     harness.nodes.bad_images.append("private:2")
-    harness.apply("World", "aurora", image={"repository": "private", "tag": "2"})
-    await harness.settle()
+    await harness.edit(image={"repository": "private", "tag": "2"})
     set_default_pull_secret(harness)
     await harness.settle()
     assert pull_secrets_of(harness.kube.read("Pod", "aurora-0.canary")) == ["registry"]
@@ -106,8 +99,7 @@ async def test_build_runs_under_a_policy_that_admits_only_pods_like_the_nodes(
     policy: str,
 ) -> None:
     resources = {"requests": {"memory": "256Mi"}, "limits": {"memory": "1Gi"}}
-    cluster.harness.apply("World", "aurora", validators={"template": {"resources": resources}})
-    await cluster.harness.settle()
+    await cluster.harness.edit(validators={"template": {"resources": resources}})
     create, node = cluster.kube.create, cluster.kube.read("Pod", "aurora-0")
 
     def judged_part(pod: Object) -> object:

@@ -13,8 +13,19 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_operator.reconcile import bucket
 from agentworld_operator.reconcile.former_worlds import RECHECK_INTERVAL_MS
-from tests.unit.operator.buckets import BACKUP, IDENTITY, NEW, OLD, SECRETS, Buckets, apply, lost_world, put_secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.buckets import (
+    BACKUP,
+    IDENTITY,
+    NEW,
+    OLD,
+    SECRETS,
+    Buckets,
+    apply,
+    empty_cluster,
+    lost_world,
+    put_secret,
+)
+from tests.unit.operator.harness import Harness, built_once, running
 from tests.unit.operator.test_adoption import data, delete
 from tests.unit.operator.test_restore_spec import MISSING
 
@@ -53,19 +64,12 @@ def listings(monkeypatch: pytest.MonkeyPatch) -> Listings:
     return Listings(monkeypatch)
 
 
-def empty_cluster() -> Harness:
-    harness = Harness()
-    for name, entries in SECRETS.items():
-        put_secret(harness, name, entries)
-    return harness
-
-
 def apply_world(harness: Harness, store: dict[str, Any] = OLD, **spec: Any) -> None:
     harness.apply("World", "aurora", validators={"replicas": 1}, storage={"objectStore": store}, backup=BACKUP, **spec)
 
 
 async def fill_with_former_world(buckets: Buckets, height: int = 6) -> str:
-    return buckets.fill("old", await running(4, backup=BACKUP), ("", height))
+    return buckets.fill("old", await running(2, backup=BACKUP), ("", height))
 
 
 async def wait(harness: Harness, seconds: int) -> None:
@@ -268,6 +272,10 @@ async def test_unchecked_bucket_stays_visible_and_names_the_setting(
     listings: Listings, text_snapshot: SnapshotAssertion
 ) -> None:
     harness = await start_without_reaching_the_bucket(listings)
+    paused = harness.copy()
+    apply_world(paused, paused=True)
+    await paused.once()
+    assert condition(paused, "Degraded") == UNCHECKED
     harness.nodes.bucket_ms = harness.now_ms  # the nodes have completed the backup, but have not listed the bucket
     await harness.settle()
     count = listings.count
@@ -284,28 +292,20 @@ async def test_unchecked_bucket_stays_visible_and_names_the_setting(
     assert condition(harness, "Degraded")[0] == "False"
 
 
-async def test_unchecked_bucket_stays_visible_while_the_world_is_paused(listings: Listings) -> None:
-    harness = await start_without_reaching_the_bucket(listings)
-    apply_world(harness, paused=True)
-    harness.restart()
-    await harness.once()
-    assert condition(harness, "Degraded") == UNCHECKED
-
-
-@pytest.mark.parametrize(("found", "reason"), [((), "AsExpected"), (("ab" * 32,), "FormerWorld")])
-async def test_nodes_make_the_check_that_the_operator_cannot_make(
-    listings: Listings, found: tuple[str, ...], reason: str
-) -> None:
-    harness = await start_without_reaching_the_bucket(listings)
-    harness.nodes.other_worlds = found
-    assert await harness.needs_reconcile()
-    await harness.settle()
-    assert condition(harness, "Degraded")[1] == reason
-    harness.nodes.other_worlds = None
-    harness.restart()
-    await harness.settle()
-    assert condition(harness, "Degraded")[1] == reason, "the result outlives the operator and the nodes"
-    assert all(genesis_hash in harness.message("World", "aurora", "Degraded") for genesis_hash in found)
+async def test_nodes_make_the_check_that_the_operator_cannot_make(listings: Listings) -> None:
+    unchecked = await start_without_reaching_the_bucket(listings)
+    for found, reason in (((), "AsExpected"), (("ab" * 32,), "FormerWorld")):
+        harness = unchecked.copy()
+        await harness.once()
+        harness.nodes.other_worlds = found
+        assert await harness.needs_reconcile()
+        await harness.settle()
+        assert condition(harness, "Degraded")[1] == reason
+        harness.nodes.other_worlds = None
+        harness.restart()
+        await harness.settle()
+        assert condition(harness, "Degraded")[1] == reason, "the result outlives the operator and the nodes"
+        assert all(genesis_hash in harness.message("World", "aurora", "Degraded") for genesis_hash in found)
 
 
 async def test_former_world_is_reported_when_the_bucket_returns(
@@ -340,8 +340,7 @@ async def test_first_failure_names_the_helm_value_that_blocks_the_bucket(
 ) -> None:
     harness, listings.error = empty_cluster(), UNREACHABLE
     ports = [{"port": 9000, "targetPort": target_port}]
-    metadata = {"name": "minio", "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": ports}})
+    harness.put("Service", "minio", spec={"ports": ports})
     restart(harness, **settings)
     apply_world(harness, **spec)
     await harness.once()
@@ -364,8 +363,7 @@ async def describe_first_failure(harness: Harness, endpoint: str, **settings: An
 async def test_helm_value_is_named_if_the_target_port_is_unknown(listings: Listings, endpoint: str) -> None:
     harness, listings.error = empty_cluster(), UNREACHABLE
     spec = {"externalName": "minio.storage.svc.cluster.local", "ports": [{"port": 80, "targetPort": 81}]}
-    metadata = {"name": "alias", "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+    harness.put("Service", "alias", spec=spec)
     assert "objectStorePorts has its target port" in await describe_first_failure(harness, endpoint)
 
 
@@ -403,16 +401,20 @@ async def test_bucket_that_does_not_respond_counts_as_unreachable(shorten, monke
 # Retained volumes
 
 
-async def deleted_world() -> tuple[Harness, str]:
-    """Return a cluster with the retained objects of a world that has blocks, and that world's genesis hash."""
+@built_once
+async def after_deletion() -> Harness:
     harness = await running(1, backup=BACKUP)
     harness.nodes.commit(7)
     await harness.settle()
-    genesis_hash = harness.world["genesisHash"]
     await delete(harness)
     for name, entries in SECRETS.items():
         put_secret(harness, name, entries)
-    return harness, genesis_hash
+    return harness
+
+
+async def deleted_world() -> tuple[Harness, str]:
+    """Return a cluster with the retained objects of a world that has blocks, and that world's genesis hash."""
+    return await after_deletion(), (await running(1, backup=BACKUP)).world["genesisHash"]
 
 
 @pytest.mark.parametrize("is_pinned", [True, False])
@@ -480,8 +482,7 @@ async def test_running_world_that_contradicts_the_genesis_hash_is_stalled(text_s
     assert condition(harness, "Stalled") == condition(harness, "Degraded") == ("True", "GenesisMismatch")
     assert harness.message("World", "aurora", "Stalled") == text_snapshot
     assert condition(harness, "Ready")[0] == "True", "the running world still serves its clients"
-    harness.apply("World", "aurora", restore={"genesisHash": harness.world["genesisHash"]})
-    await harness.settle()
+    await harness.edit(restore={"genesisHash": harness.world["genesisHash"]})
     assert condition(harness, "Stalled")[0] == "False"
 
 
@@ -529,13 +530,13 @@ async def test_height_of_a_completed_restore_is_effective_until_it_is_edited(
 # A failed first installation
 
 
+@built_once
 async def failed_installation(**spec: Any) -> Harness:
     """Return a cluster in which a World was deleted before any of its pods had started, while no operator ran."""
     harness = Harness()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(harness.nodes, "step", lambda: None)
-        harness.apply("World", "aurora", validators={"replicas": 2}, image={"repository": "typo"}, **spec)
-        await harness.settle()
+        await harness.edit(validators={"replicas": 2}, image={"repository": "typo"}, **spec)
     assert harness.kube.names("Pod") == ["aurora-0", "aurora-1"]
     harness.kube.remove("World", "aurora")
     harness.restart()
@@ -548,8 +549,7 @@ async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_
     before = data(harness)
     for name in [] if has_volumes else harness.kube.names("PersistentVolumeClaim"):
         harness.kube.remove("PersistentVolumeClaim", name)
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     assert condition(harness, "Ready") == ("True", "AsExpected")
     assert data(harness) == before, "the nodes may have started and signed a block while no operator ran"
 
@@ -566,7 +566,6 @@ async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_
 )
 async def test_retry_that_needs_another_genesis_is_told_so(change: dict[str, Any]) -> None:
     harness = await failed_installation()
-    harness.apply("World", "aurora", **{"validators": {"replicas": 2}, **change})
-    await harness.settle()
+    await harness.edit(**{"validators": {"replicas": 2}, **change})
     assert condition(harness, "Ready") == ("False", "FormerWorld")
     assert "does not match its genesis" in harness.message("World", "aurora", "Ready")

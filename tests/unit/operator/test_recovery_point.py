@@ -13,20 +13,15 @@ def applied_ms(harness: Harness) -> int:
     return NodeSettings.from_dict(settings(harness)).recovery_point_ms
 
 
-def pod_uids(harness: Harness) -> list[str]:
-    return [harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")]
-
-
 @pytest.mark.parametrize("genesis", [{}, {"rules": 5}], ids=["new", "older"])
 async def test_every_world_has_the_same_default_and_a_change_restarts_no_pod(genesis: dict[str, int]) -> None:
     harness = await running(1, storage={"objectStore": NEW}, genesis=genesis)
     assert "recoveryPoint" not in settings(harness)
     assert applied_ms(harness) == 30_000
-    pods = pod_uids(harness)
+    pods = harness.uids()
 
-    harness.apply("World", "aurora", backup={"recoveryPoint": "90s"})
-    await harness.settle()
-    assert pod_uids(harness) == pods
+    await harness.edit(backup={"recoveryPoint": "90s"})
+    assert harness.uids() == pods
     assert "recoveryPoint" not in harness.world["storage"], "no node has reported the setting yet"
     harness.nodes.recovery_point_ms = applied_ms(harness)
     await harness.settle()

@@ -21,9 +21,9 @@ def letters(dead: int, *, last_ms: int = 0, term: int = 0) -> AlertsState:
     return AlertsState(accepted=dead, dead=dead, replay=ReplayState(last_ms=last_ms, term=term))
 
 
-async def with_letters(dead: int, **replay: object) -> Harness:
+async def with_letters(dead: int, replicas: int = 2, **replay: object) -> Harness:
     """Return a world in which aurora-1 has dead letters that the operator has not seen yet."""
-    harness = await running(4)
+    harness = await running(replicas)
     harness.apply("World", "aurora", replay=replay)
     harness.nodes.alerts = {"aurora-1": letters(dead)}
     return harness
@@ -38,25 +38,22 @@ def edit_row(harness: Harness, **fields: object) -> None:
 @pytest.mark.slow
 async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval() -> None:
     harness = await with_letters(5, maxPerRun=2)
-    first = harness.now_ms
+    harness.nodes.clock_ahead_ms = 2_000  # the time of a replay may be later than the start of its reconcile
+    first = harness.now_ms + 2_000
     await harness.once()
     (row,) = harness.world["replay"]
     assert (row["lastReplayTime"], row["nextReplayTime"]) == (timestamp(first), timestamp(first + 60_000))
     assert (row["deadLetters"], row["pending"], row["replayedTotal"]) == (3, 2, 2)
     assert row["holder"] == "operators/agentworld-operator"
-    assert harness.outcome.requeue_seconds == 61, "nothing else tells when the next run is due"
+    assert harness.outcome.requeue_seconds == 63, "nothing else tells when the next run is due"
+    await harness.settle()
+    before = len(harness.kube.writes)
+    await harness.once()
+    assert harness.kube.writes[before:] == [], "nothing is written between two replays"
     while harness.nodes.alerts["aurora-1"].dead:
         await harness.once()
     assert [command.term for command in harness.nodes.commands] == [1, 2, 3]
     assert harness.now_ms - first >= 2 * 60_000
-
-
-async def test_nothing_is_written_between_two_replays() -> None:
-    harness = await with_letters(5, maxPerRun=2, interval="24h")
-    await harness.settle()
-    before = len(harness.kube.writes)
-    await harness.settle()
-    assert harness.kube.writes[before:] == []
 
 
 @pytest.mark.slow
@@ -83,11 +80,9 @@ async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
     harness.nodes.alerts["aurora-1"] = letters(3)
-    for _ in range(10):
-        await harness.once()
+    await harness.passes(10)
     assert len(harness.nodes.commands) == 1
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     assert len(harness.nodes.commands) == 2
 
 
@@ -96,8 +91,7 @@ async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
 async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead: int) -> None:
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = ahead
-    for _ in range(6):
-        await harness.once()
+    await harness.passes(6)
     assert len(harness.nodes.commands) == 1, "asked once an interval, whatever comes of it"
     assert harness.nodes.alerts["aurora-1"].dead == 5
     assert not harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"], "free for the node"
@@ -162,7 +156,7 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(tex
 
 
 async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unreachable_validators() -> None:
-    harness = await with_letters(5)
+    harness = await with_letters(5, replicas=4)
     harness.nodes.alerts["aurora-2"] = AlertsState(accepted=1, pending=1)
     harness.nodes.unreachable = ["aurora-3"]
     harness.kube.merge("Lease", LEASE, {"spec": {"holderIdentity": "aurora-1", "leaseTransitions": 4}})
@@ -175,24 +169,13 @@ async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unre
 
 @pytest.mark.slow
 async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
-    harness = await with_letters(5, suspend=True)
+    harness = await with_letters(5, replicas=4, suspend=True)
     harness.nodes.alerts = {"aurora-3": letters(2)}
     await harness.settle()
     assert harness.world["deadLetters"] == 2
-    harness.apply("World", "aurora", validators={"replicas": 3})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 3})
     assert "aurora-replay-aurora-3" not in harness.kube.names("Lease")
     assert harness.world["deadLetters"] == 0
-
-
-async def test_replay_time_later_than_the_start_of_the_reconcile_is_accepted() -> None:
-    harness = await with_letters(5, maxPerRun=2)
-    harness.nodes.clock_ahead_ms = 2_000
-    first = harness.now_ms
-    await harness.once()
-    (row,) = harness.world["replay"]
-    assert row["lastReplayTime"] == timestamp(first + 2_000)
-    assert harness.outcome.requeue_seconds == 63
 
 
 @pytest.mark.slow
@@ -200,8 +183,7 @@ async def test_sixteen_validators_get_equal_replay_shares_regardless_of_backlog(
     harness = await running(16)
     harness.apply("World", "aurora", replay={"interval": "5s", "maxPerRun": 2})
     harness.nodes.alerts = {f"aurora-{number}": letters(50 * (number + 1)) for number in range(16)}
-    for _ in range(30):
-        await harness.once()
+    await harness.passes(4)
     shares = [harness.nodes.alerts[name].replay.replayed for name in harness.members]
     assert len(shares) == 16
     # Jain's fairness index is 1 if all shares are equal, and 1/16 if one validator gets everything.

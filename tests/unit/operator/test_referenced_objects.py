@@ -14,7 +14,7 @@ from agentworld_core.messages import pieces_of
 from agentworld_core.planning.artifacts import ArtifactSource, find_changed_artifacts
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness
-from tests.unit.operator.test_genesis_modules import CODE, TEXT, config_map, put, world_with_module
+from tests.unit.operator.test_genesis_modules import CODE, TEXT, config_map, put, running_with_module
 
 EFFECTIVE = ("World", "aurora", "FieldsEffective")
 
@@ -25,9 +25,8 @@ EFFECTIVE = ("World", "aurora", "FieldsEffective")
     ids=["code", "manifest"],
 )
 async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_deleted(change: dict[str, Any]) -> None:
-    harness = world_with_module()
-    put(harness, config_map())
-    await harness.settle()
+    harness = await running_with_module()
+    await harness.once()
     put(harness, config_map(text=TEXT.replace("\n", "\r\n")))
     assert await harness.needs_reconcile()
     await harness.once()
@@ -52,20 +51,22 @@ async def test_the_secret_of_a_signing_key_is_followed() -> None:
     harness = Harness()
     harness.kube.put(secret("mine", private_pem=generate().pem()))
     harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", secretRef={"name": "mine"})
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert not await harness.needs_reconcile()
     harness.kube.remove("Secret", "mine")
     assert await harness.needs_reconcile()
 
 
 @pytest.mark.slow
-async def test_a_new_network_identity_in_the_same_secret_takes_effect() -> None:
-    harness, replacement = Harness(), generate()
-    harness.kube.put(secret("mine", identity_pem=generate().pem()))
+async def test_a_users_network_identity_is_used_and_follows_its_secret() -> None:
+    harness, first, replacement = Harness(), generate(), generate()
+    harness.kube.put(secret("mine", identity_pem=first.pem()))
     harness.apply("Validator", "extra", world="aurora", identity={"secretRef": {"name": "mine"}})
-    harness.apply("World", "aurora", validators={"replicas": 3})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 3})
+    assert (harness.status("Validator", "extra")["peerId"], "extra" in harness.members) == (
+        peer_id_of(first.public_key),
+        True,
+    )
     harness.kube.merge("Secret", "mine", {"data": {"identity.pem": base64.b64encode(replacement.pem()).decode()}})
     assert await harness.needs_reconcile()
     await harness.settle()

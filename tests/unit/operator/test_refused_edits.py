@@ -25,16 +25,11 @@ _MISSING_IDENTITY = {"secretRef": {"name": "nowhere", "key": "entry"}}
 MISSING_INPUT = {"validators": {"template": {"env": [_VARIABLE]}}}
 
 
-async def wait(harness: Harness, reconciles: int) -> None:
-    for _ in range(reconciles):
-        await harness.once()
-
-
 async def assert_pod_returns(harness: Harness) -> None:
     harness.kube.remove("Pod", "aurora-0")
     await harness.once()
     assert harness.world["validators"]["summary"] == "0/1"
-    await wait(harness, 4)
+    await harness.passes(4)
     assert "nowhere" not in json.dumps(harness.kube.read("Pod", "aurora-0"))
     assert harness.world["validators"]["summary"] == "1/1"
 
@@ -62,29 +57,25 @@ async def test_lost_pod_returns_beside_a_bad_edit_and_after_a_restart(
     await assert_pod_returns(harness)
     assert named in harness.message(*WORLD, "Degraded")
     assert harness.message(*WORLD, "Degraded").count(" is refused") == 1
-    await wait(harness, 3)
+    await harness.passes(3)
     assert harness.condition(*key, "Stalled")[0] == harness.condition(*WORLD, "Stalled")[0] == "True"
 
 
 async def test_correction_applies_the_edits_that_were_held() -> None:
     harness = await running(1)
-    harness.apply(*WORLD, observers={"replicas": 1}, **TYPO)
-    await harness.settle()
+    await harness.edit(observers={"replicas": 1}, **TYPO)
     assert "aurora-observer" not in harness.kube.names("Deployment")
     assert "spec.observers.replicas" in harness.message(*WORLD, "FieldsEffective")
-    harness.apply(*WORLD, backup=None)
-    await harness.settle()
+    await harness.edit(backup=None)
     assert "aurora-observer" in harness.kube.names("Deployment")
     assert (harness.world["phase"], len(harness.events("InvalidSpec"))) == ("Ready", 1)
 
 
 async def test_template_is_applied_once_its_secret_exists() -> None:
     harness = await running(1)
-    harness.apply(*WORLD, **MISSING_INPUT)
-    await harness.settle()
+    await harness.edit(**MISSING_INPUT)
     assert harness.condition(*WORLD, "Degraded") == ("True", "ReferenceUnusable")
-    metadata = {"name": "nowhere", "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"entry": "x"}})
+    harness.put("Secret", "nowhere", stringData={"entry": "x"})
     assert await harness.needs_reconcile()
     await harness.settle()
     assert "nowhere" in json.dumps(harness.kube.read("Pod", "aurora-0"))
@@ -93,11 +84,9 @@ async def test_template_is_applied_once_its_secret_exists() -> None:
 @pytest.mark.parametrize("mistake", [TYPO, {"validators": {"replicas": 0}}])
 async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake: dict[str, Any]) -> None:
     harness = await running(1)
-    harness.apply(*WORLD, hibernated=True, **mistake)
-    await harness.settle()
+    await harness.edit(hibernated=True, **mistake)
     assert (harness.world["phase"], harness.kube.names("Pod")) == ("Hibernated", [])
-    harness.apply(*WORLD, hibernated=None)
-    await harness.settle()
+    await harness.edit(hibernated=None)
     assert (harness.world["phase"], harness.world["validators"]["summary"]) == ("Invalid", "1/1")
 
 
@@ -113,8 +102,7 @@ async def test_key_is_revoked_although_its_manifest_and_the_world_are_invalid() 
 async def test_token_is_revoked_although_another_token_is_invalid() -> None:
     tokens = [{"name": name, "role": "Submit"} for name in ("leaked", "team")]
     harness = await running(1, gateway={"access": {"tokens": tokens}})
-    harness.apply(*WORLD, gateway={"access": {"tokens": [{"name": "team", "role": "Sumbit"}]}})
-    await harness.settle()
+    await harness.edit(gateway={"access": {"tokens": [{"name": "team", "role": "Sumbit"}]}})
     policy = read_policy("aurora", {name: harness.kube.read("Secret", name) for name in harness.kube.names("Secret")})
     assert policy is not None
     assert policy.clients is not None
@@ -137,20 +125,22 @@ async def test_keys_rotate_on_schedule_beside_a_bad_edit() -> None:
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-async def test_modules_and_agent_keys_use_the_active_world() -> None:
+async def test_invalid_world_still_serves_its_modules_and_its_deletion_keeps_its_keys_but_not_its_record() -> None:
     harness = await running(1)
     harness.apply(*WORLD, **TYPO)
     await harness.once()
     world = parse_running_world(await read_active_world(harness.context, "default", "aurora"), "aurora")
     assert not isinstance(world, Blocked)
     assert harness.outcome.ledger is not None
+    harness.kube.remove(*WORLD)
+    await harness.settle()
+    assert {RECORD, "aurora-0-g1"} & {*harness.kube.names("Secret")} == {"aurora-0-g1"}
 
 
 async def test_deleted_governance_key_stays_active_while_the_world_lists_it() -> None:
     harness = await running(1)
     harness.apply("MembershipKey", "second", world="aurora", purpose="Governance")
-    harness.apply(*WORLD, governance={"keys": ["second"]})
-    await harness.settle()
+    await harness.edit(governance={"keys": ["second"]})
     harness.kube.remove("MembershipKey", "second")
     await assert_pod_returns(harness)
     assert "MembershipKey second was deleted" in harness.message(*WORLD, "Degraded")
@@ -179,29 +169,19 @@ async def test_outdated_record_does_not_remove_a_validator() -> None:
     harness = await running(4)
     harness.kube.forbidden = [f"apply Secret {RECORD}"]
     harness.apply("Validator", "extra", world="aurora")
-    await wait(harness, 12)
+    await harness.settle(despite_refusals=True)
     harness.apply("Validator", "extra", weight=0)
     harness.restart()
-    await wait(harness, 12)
+    await harness.settle(despite_refusals=True)
     assert "extra" in harness.members
 
 
 async def test_name_conflict_of_a_new_service_stops_no_repair() -> None:
     harness = await running(1)
-    metadata = {"name": "aurora-observer", "namespace": "default"}
-    harness.kube.put({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": []}})
+    harness.put("Service", "aurora-observer", spec={"ports": []})
     harness.apply(*WORLD, observers={"replicas": 1})
     await assert_pod_returns(harness)
     assert harness.condition(*WORLD, "Degraded") == ("True", "ForeignObject")
-
-
-async def test_deleting_an_invalid_world_keeps_its_keys_and_not_its_record() -> None:
-    harness = await running(1)
-    harness.apply(*WORLD, **TYPO)
-    await harness.once()
-    harness.kube.remove(*WORLD)
-    await harness.settle()
-    assert {RECORD, "aurora-0-g1"} & {*harness.kube.names("Secret")} == {"aurora-0-g1"}
 
 
 @pytest.mark.parametrize("cause", ["invalid", "failed"])
@@ -210,16 +190,17 @@ async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause: str)
     leader_events = harness.events("LeaderChanged")
     if cause == "invalid":
         harness.lose_last_valid()
-        harness.apply(*WORLD, **TYPO)
-        await harness.once()
+        await harness.edit(**TYPO)
+        assert harness.condition(*WORLD, "FieldsEffective") == ("False", "InvalidSpec")
     else:
         await report_failure(harness.context, "default", "aurora", "a bug")
     assert harness.world["validators"]["summary"] == "?/1"
     assert not {"ready", "inSync", "holder"} & {*harness.world["validators"], *harness.world["sequencer"]}
     assert "deadLetters" not in harness.world
-    harness.apply(*WORLD, backup=None)
-    await harness.settle()
+    await harness.edit(backup=None)
     assert (harness.world["validators"]["summary"], harness.events("LeaderChanged")) == ("1/1", leader_events)
+    assert harness.condition(*WORLD, "FieldsEffective")[0] == "True"
+    assert len(harness.events("InvalidSpec")) == (1 if cause == "invalid" else 0)
 
 
 @pytest.mark.parametrize("operator_warning", ["", "no operator is running"])
@@ -233,17 +214,6 @@ async def test_plugin_shows_no_count_and_no_lag_of_a_world_that_is_not_polled(op
     assert row.split()[:5] == ["aurora-0", "validator", "Unknown", "0", "-"]
 
 
-async def test_invalid_world_without_a_record_does_not_claim_that_its_fields_are_effective() -> None:
-    harness = await running(1)
-    harness.lose_last_valid()
-    harness.apply(*WORLD, **TYPO)
-    await harness.settle()
-    assert harness.condition(*WORLD, "FieldsEffective") == ("False", "InvalidSpec")
-    harness.apply(*WORLD, backup=None)
-    await harness.settle()
-    assert (harness.condition(*WORLD, "FieldsEffective")[0], len(harness.events("InvalidSpec"))) == ("True", 1)
-
-
 async def test_missing_secret_of_a_key_stops_no_repair_and_names_the_key_once() -> None:
     harness = await running(1)
     harness.apply("MembershipKey", "aurora-0", secretRef={"name": "nowhere"}, generation=2)
@@ -254,8 +224,7 @@ async def test_missing_secret_of_a_key_stops_no_repair_and_names_the_key_once() 
 async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated() -> None:
     harness = await running(1)
     harness.lose_last_valid()
-    harness.apply(*WORLD, validators={"replicas": 0}, hibernated=True)
-    await harness.settle()
+    await harness.edit(validators={"replicas": 0}, hibernated=True)
     assert harness.world["phase"] == "Invalid"
 
 
@@ -263,6 +232,6 @@ async def test_a_key_that_a_refused_edit_lists_is_not_advised_to_be_deleted() ->
     harness = await running(1)
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
     harness.apply(*WORLD, governance={"keys": ["ops"]}, **TYPO)
-    await wait(harness, 2)
+    await harness.passes(2)
     assert harness.condition("MembershipKey", "ops", "Ready") == ("False", "NotInUse")
     assert harness.message("MembershipKey", "ops", "Ready").endswith("the refused edit that the World reports")

@@ -21,12 +21,6 @@ def refuse(harness: Harness, kind: str, *verbs: str, name: str = "") -> None:
     )
 
 
-async def keep_trying(harness: Harness) -> None:
-    """Run enough reconciles to get as far as a policy allows. ``settle`` would count each refused write as a change."""
-    for _ in range(12):
-        await harness.once()
-
-
 def use_identity(harness: Harness, validator: str, *, name: str | None) -> None:
     reference = {"name": name, "key": "identity.pem"} if name else None
     harness.kube.merge("Validator", validator, {"spec": {"identity": {"secretRef": reference}}})
@@ -42,11 +36,10 @@ def use_identity(harness: Harness, validator: str, *, name: str | None) -> None:
 )
 async def test_a_lost_pod_returns_although_an_object_cannot_be_deleted(kind: str, edit: dict[str, Any]) -> None:
     harness = await running(1, observers={"replicas": 1})
-    harness.kube.admit = lambda verb, other, _name: "protected" if (verb, other) == ("delete", kind) else ""
+    refuse(harness, kind, "delete")
     harness.apply("World", "aurora", **edit)
     harness.kube.remove("Pod", "aurora-0")
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     assert "aurora-0" in harness.kube.names("Pod")
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
     assert f"rejected {kind} aurora-" in harness.message("World", "aurora", "Degraded")
@@ -58,10 +51,9 @@ async def test_a_lost_pod_returns_although_an_object_cannot_be_deleted(kind: str
 
 async def test_a_lost_pod_returns_although_a_rotation_cannot_store_its_progress() -> None:
     harness = await running(4)
-    harness.kube.admit = lambda verb, _kind, name: "protected" if (verb, name) == ("update", "aurora-0-g2") else ""
+    refuse(harness, "Secret", "update", name="aurora-0-g2")
     harness.apply("MembershipKey", "aurora-0", generation=2)
-    for _ in range(12):
-        await harness.once()
+    await harness.passes(12)
     harness.kube.remove("Pod", "aurora-3")
     await harness.once()
     assert "aurora-3" in harness.kube.names("Pod")
@@ -76,7 +68,7 @@ async def test_a_draft_that_cannot_be_stored_is_not_built_again_in_every_reconci
     harness = await offline.running()
     refuse(harness, "ConfigMap", "create", name=offline.UNSIGNED_CONFIG_MAP)
     harness.apply("MembershipKey", "aurora-0", generation=2)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     stored = harness.kube.read("ConfigMap", "aurora-membership")["binaryData"]
     await harness.once()
     assert harness.kube.read("ConfigMap", "aurora-membership")["binaryData"] == stored
@@ -95,18 +87,18 @@ async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum
     harness.kube.put(secret("mine", identity_pem=Ed25519Signer(b"i" * 32).pem()))
     refuse(harness, "Secret", "create", "update", "delete")
     revoke(harness, "aurora-0", harness.nodes.chain[-1].members[0].keys[0].key_id)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     uid = harness.kube.read("Pod", "aurora-3")["metadata"]["uid"]
     use_identity(harness, "aurora-3", name="mine")
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert harness.kube.read("Pod", "aurora-3")["metadata"]["uid"] == uid
 
     harness.kube.remove("Pod", "aurora-3")
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert "spec.identity of Validator aurora-3, revert that edit" in harness.message("World", "aurora", "Degraded")
 
     use_identity(harness, "aurora-3", name=None)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert harness.condition("World", "aurora", "QuorumAvailable")[0] == "True"
     refuse(harness, "Secret")
     await harness.settle()
@@ -123,7 +115,7 @@ async def test_the_only_validator_gets_no_empty_volume_until_it_can_know_the_rea
     assert config_map in harness.kube.names("ConfigMap")
     for _ in range(2):  # the first height is recorded at once
         harness.nodes.commit(50)
-        await keep_trying(harness)
+        await harness.settle(despite_refusals=True)
     height = harness.nodes.height
     refuse(harness, "ConfigMap", "update", name=config_map)
     harness.kube.remove("Pod", "aurora-0")
@@ -144,9 +136,9 @@ async def test_a_rotation_is_unfinished_while_the_old_private_key_cannot_be_dest
     harness = await running(1)
     refuse(harness, "Secret", "update", name="aurora-0-g1")
     harness.apply("MembershipKey", "aurora-0", generation=2)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     harness.now_ms += 7 * 86_400_000
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert harness.member_keys("aurora-0") == [2]
     assert harness.condition("MembershipKey", "aurora-0", "Rotating") == ("True", "ObjectsRefused")
 
@@ -160,7 +152,7 @@ async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped() -> None
     harness = await running(1)
     refuse(harness, "Pod", "delete", name="aurora-0")
     harness.apply("World", "aurora", hibernated=True)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert (harness.world["phase"], harness.status("Validator", "aurora-0")["phase"]) == ("Degraded", "Voting")
     assert "have not stopped: aurora-0" in harness.message("World", "aurora", "Ready")
     assert "rejected Pod aurora-0" in harness.message("World", "aurora", "Degraded")
@@ -178,9 +170,9 @@ async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb
     if verb == "delete":
         harness.apply("World", "aurora", image={"tag": "2"})
     harness.apply("MembershipKey", "aurora-0", generation=2)
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     harness.kube.remove("Pod", "aurora-3")
-    await keep_trying(harness)
+    await harness.settle(despite_refusals=True)
     assert "aurora-3" in harness.kube.names("Pod")
     assert "rejected Pod aurora-" in harness.message("World", "aurora", condition)
 
@@ -190,17 +182,17 @@ async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb
 
 
 async def test_a_lost_pod_returns_although_an_unbound_claim_cannot_be_replaced() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.merge(
         "PersistentVolumeClaim", "aurora-0", {"spec": {"volumeName": None}, "status": {"phase": "Pending"}}
     )
     uid = harness.kube.read("Pod", "aurora-0")["metadata"]["uid"]
     refuse(harness, "PersistentVolumeClaim", "delete")
     harness.apply("World", "aurora", validators={"template": {"storage": {"size": "77Gi"}}})
-    harness.kube.remove("Pod", "aurora-3")
+    harness.kube.remove("Pod", "aurora-1")
     await harness.reconcile()
     await harness.reconcile()
-    assert "aurora-3" in harness.kube.names("Pod")
+    assert "aurora-1" in harness.kube.names("Pod")
     assert harness.kube.read("Pod", "aurora-0")["metadata"]["uid"] == uid
     assert "rejected PersistentVolumeClaim aurora-0" in harness.message("World", "aurora", "Degraded")
 

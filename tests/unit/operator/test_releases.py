@@ -10,13 +10,13 @@ from tests.unit.operator.test_access import APPLIED, accepting, condition, entry
 
 REQUIRED = "HibernationRequired"
 OLD, NEW = "node:1", "node:2"
-PODS = ["aurora-0", "aurora-1", "aurora-2", "aurora-3", "aurora-gateway-0"]
+PODS = ["aurora-0", "aurora-1", "aurora-gateway-0"]
 
 
 @built_once
 async def with_blocks(**spec: Any) -> Harness:
     """Return a running World that has committed five blocks."""
-    harness = await running(4, **spec)
+    harness = await running(2, **spec)
     harness.nodes.commit(5)
     await harness.settle()
     return harness
@@ -31,10 +31,6 @@ async def upgraded(release: str, **spec: Any) -> Harness:
     return harness
 
 
-def uids(harness: Harness, kind: str = "Pod") -> dict[str, str]:
-    return {key[2]: obj["metadata"]["uid"] for key, obj in harness.kube.objects.items() if key[0] == kind}
-
-
 def images(harness: Harness) -> set[str]:
     return {obj["spec"]["containers"][0]["image"] for key, obj in harness.kube.objects.items() if key[0] == "Pod"}
 
@@ -47,12 +43,10 @@ def crash(harness: Harness, name: str) -> None:
 
 
 async def hibernate_and_wake(harness: Harness) -> None:
-    harness.apply("World", "aurora", hibernated=True)
-    await harness.settle()
-    assert (uids(harness), harness.world["phase"]) == ({}, "Hibernated")
+    await harness.edit(hibernated=True)
+    assert (harness.uids(), harness.world["phase"]) == ({}, "Hibernated")
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
-    harness.apply("World", "aurora", hibernated=False)
-    await harness.settle()
+    await harness.edit(hibernated=False)
 
 
 @pytest.mark.parametrize(
@@ -74,14 +68,14 @@ async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
 async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version: str, is_signed: bool) -> None:
     harness = await upgraded(version)
     harness.nodes.unsigned = [] if is_signed else PODS
-    pods, claims, before = uids(harness), uids(harness, "PersistentVolumeClaim"), harness.world
+    pods, claims, before = harness.uids(), harness.uids("PersistentVolumeClaim"), harness.world
     harness.apply("World", "aurora", logging={"level": "debug"})
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]
-    for _ in range(25):  # twice as long as any deadline
+    for _ in range(10):  # twice as long as any deadline
         await harness.once()
-        harness.now_ms += 45_000
+        harness.now_ms += 120_000
 
-    assert (uids(harness), images(harness)) == (pods, {OLD})
+    assert (harness.uids(), images(harness)) == (pods, {OLD})
     assert harness.kube.read("ConfigMap", "aurora-config")["data"] == config
     assert harness.world["phase"] == "Degraded"
     statuses = {"Degraded": "True", "Stalled": "True", "Ready": "Unknown", "Progressing": "False"}
@@ -97,7 +91,7 @@ async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version
     harness.nodes.unsigned = []
     await hibernate_and_wake(harness)
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
-    assert uids(harness, "PersistentVolumeClaim") == claims
+    assert harness.uids("PersistentVolumeClaim") == claims
     assert (harness.world["genesisHash"], harness.world["head"]["height"]) == (before["genesisHash"], 5)
 
 
@@ -155,22 +149,21 @@ async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_hold
 async def test_no_new_node_starts_beside_unsupported_ones() -> None:
     harness = await upgraded("0.6.0")
     harness.kube.remove("Pod", "aurora-1")
-    crash(harness, "aurora-2")
-    pods = uids(harness)
-    harness.apply("World", "aurora", validators={"replicas": 5}, observers={"replicas": 1})
-    await harness.settle()
-    assert (uids(harness), images(harness)) == (pods, {OLD})
+    crash(harness, "aurora-0")
+    pods = harness.uids()
+    await harness.edit(validators={"replicas": 3}, observers={"replicas": 1})
+    assert (harness.uids(), images(harness)) == (pods, {OLD})
 
 
 async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operator_restarts() -> None:
     harness = await upgraded("0.6.0")
-    pods = uids(harness)
+    pods = harness.uids()
     await harness.once()
     for name in PODS:
         crash(harness, name)
     harness.restart()
     await harness.settle()
-    assert uids(harness) == pods
+    assert harness.uids() == pods
     assert harness.condition("World", "aurora", "Degraded") == ("True", REQUIRED)
 
 
@@ -178,10 +171,10 @@ async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operato
 async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: str, image: str) -> None:
     harness = await upgraded(release)
     harness.nodes.unreachable = [*PODS]
-    harness.kube.remove("Pod", "aurora-3")
-    pods = uids(harness)
+    harness.kube.remove("Pod", "aurora-1")
+    pods = harness.uids()
     await harness.settle()
-    assert (uids(harness), images(harness)) == (pods, {OLD})
+    assert (harness.uids(), images(harness)) == (pods, {OLD})
     assert harness.outcome.requeue_seconds is not None
 
     harness.nodes.unreachable = []
@@ -191,10 +184,10 @@ async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: 
 
 async def test_network_policies_are_repaired_while_the_release_is_unknown() -> None:
     harness = await upgraded("0.7.0")
-    harness.nodes.unreachable, policies = [*PODS], [*uids(harness, "NetworkPolicy")]
+    harness.nodes.unreachable, policies = [*PODS], [*harness.uids("NetworkPolicy")]
     harness.kube.remove("NetworkPolicy", policies[0])
     await harness.once()
-    assert sorted(uids(harness, "NetworkPolicy")) == sorted(policies)
+    assert sorted(harness.uids("NetworkPolicy")) == sorted(policies)
 
 
 @pytest.mark.parametrize("crashed", [["aurora-1"], PODS])
@@ -203,7 +196,7 @@ async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[st
     for name in crashed:
         crash(harness, name)
     await harness.reconcile()
-    assert "aurora-1" not in uids(harness)
+    assert "aurora-1" not in harness.uids()
     harness.nodes.unreachable = []
     await harness.settle()
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
@@ -213,14 +206,13 @@ async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() 
     harness = await upgraded("0.6.0")
     await harness.once()
     terminating = harness.kube.read("Pod", "aurora-0")
-    harness.apply("World", "aurora", hibernated=True)
-    await harness.settle()
+    await harness.edit(hibernated=True)
     harness.kube.objects["Pod", "default", "aurora-0"] = terminating
     harness.kube.merge("Pod", "aurora-0", {"metadata": {"deletionTimestamp": harness.kube.time, "finalizers": ["a/b"]}})
     harness.apply("World", "aurora", hibernated=False)
     harness.restart()
     await harness.reconcile()
-    assert [*uids(harness)] == ["aurora-0"]
+    assert [*harness.uids()] == ["aurora-0"]
     assert harness.kube.read("Deployment", "aurora-gateway")["spec"]["replicas"] == 0
 
     del harness.kube.objects["Pod", "default", "aurora-0"]
@@ -234,10 +226,9 @@ async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image
     await harness.settle()
     assert "change or remove spec.image" in harness.message("World", "aurora", "Degraded")
 
-    pods = uids(harness)
-    harness.apply("World", "aurora", image=None)
-    await harness.settle()
-    assert uids(harness) == pods
+    pods = harness.uids()
+    await harness.edit(image=None)
+    assert harness.uids() == pods
     await hibernate_and_wake(harness)
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
 

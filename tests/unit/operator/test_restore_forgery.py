@@ -25,15 +25,13 @@ from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.buckets import (
     BACKUP,
     IDENTITY,
-    OLD,
-    SECRETS,
     Buckets,
     apply,
+    empty_cluster,
     lost_world,
-    put_secret,
     refusal,
 )
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
@@ -82,35 +80,31 @@ async def assert_restored_unchanged(harness: Harness, genesis: Genesis) -> None:
     assert harness.nodes.chain[-1].members == genesis.directory.members
 
 
-async def test_forged_governance_key_generation_is_not_restored(buckets: Buckets) -> None:
+async def test_forged_governance_key_validator_manifest_and_directory_are_not_restored(buckets: Buckets) -> None:
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
-    buckets.add_copy(genesis_hash, with_key(without_private_keys(kept), GOVERNANCE, FORGED, generation=2))
+    forged = with_key(without_private_keys(kept), GOVERNANCE, FORGED, generation=2)
+    heavy = manifest("Validator", "heavy", weight=1_000_000)
+    buckets.add_copy(genesis_hash, dataclasses.replace(forged, manifests=[heavy]))
+    unsigned = dataclasses.replace(genesis.directory, epoch=2, signatures=())
+    buckets.at("old").put(f"{genesis_hash}/directories/000002", encode(unsigned))
     await assert_restored_unchanged(harness, genesis)
     assert FORGED.key_id not in decrypted_backup(harness).key_ids
+    assert "heavy" not in harness.kube.names("Validator")
 
 
-@pytest.mark.parametrize(("claimed", "expected"), [(1, 1), (2, 2), (900, 2)])
-async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one(claimed: int, expected: int) -> None:
+async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one() -> None:
     harness = await running(1, backup=BACKUP)
     harness.apply("MembershipKey", "aurora-0", generation=2, rotation={"overlap": "1s"})
     await harness.settle()
     kept = decrypted_backup(harness)
     key = kept.keys["aurora-0"]
-    ring = dataclasses.replace(key.ring, asked={**key.ring.asked, 2: claimed})
-    copy = dataclasses.replace(kept, keys={**kept.keys, "aurora-0": BackedUpKey(ring, key.signers)})
     topology = plan_world(parse_manifest(harness.kube.read("World", "aurora")), [], [])
-    listed = select_listed_keys([copy], harness.nodes.chain[-1], topology)
-    assert listed.keys["aurora-0"].ring.asked[2] == expected
-
-
-async def test_forged_validator_manifest_is_not_restored(buckets: Buckets) -> None:
-    before, harness, kept, genesis = await lost_world()
-    genesis_hash = buckets.fill("old", before, ("", 6))
-    heavy = manifest("Validator", "heavy", weight=1_000_000)
-    buckets.add_copy(genesis_hash, dataclasses.replace(without_private_keys(kept), manifests=[heavy]))
-    await assert_restored_unchanged(harness, genesis)
-    assert "heavy" not in harness.kube.names("Validator")
+    for claimed, expected in ((1, 1), (2, 2), (900, 2)):
+        ring = dataclasses.replace(key.ring, asked={**key.ring.asked, 2: claimed})
+        copy = dataclasses.replace(kept, keys={**kept.keys, "aurora-0": BackedUpKey(ring, key.signers)})
+        listed = select_listed_keys([copy], harness.nodes.chain[-1], topology)
+        assert listed.keys["aurora-0"].ring.asked[2] == expected, claimed
 
 
 async def test_backup_signed_by_a_validator_key_is_not_trusted(buckets: Buckets) -> None:
@@ -163,7 +157,7 @@ async def test_revocations_without_a_governance_signature_are_ignored_and_logged
 
 
 async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> None:
-    before, harness, kept, _ = await lost_world()
+    before, harness, kept, _ = await lost_world(4)
     genesis_hash = buckets.fill("old", before, ("", 6))
     key_id = kept.keys["aurora-0"].ring.active_key_id
     statement = dataclasses.replace(sample(Revocation), world_id="aurora", key_id=key_id, signatures=())
@@ -172,14 +166,6 @@ async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> N
     apply(harness, identityRef=IDENTITY)
     await harness.settle()
     assert key_id not in member_keys(harness)
-
-
-async def test_unsigned_directory_in_the_bucket_is_ignored(buckets: Buckets) -> None:
-    before, harness, _, genesis = await lost_world()
-    genesis_hash = buckets.fill("old", before, ("", 6))
-    other = dataclasses.replace(genesis.directory, epoch=2, signatures=())
-    buckets.at("old").put(f"{genesis_hash}/directories/000002", encode(other))
-    await assert_restored_unchanged(harness, genesis)
 
 
 async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(
@@ -193,10 +179,7 @@ async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(
     _, certificate = page[-2].split()
     store.put(f"{genesis_hash}/blocks/000000000001", "\n".join([*page[:-1], f"{block_id} {certificate}", ""]).encode())
     apply(harness, identityRef=IDENTITY)
-    text = await refusal(harness)
-    assert "certificate.height" in text
-    assert "6" in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), "certificate.height", "6") == text_snapshot
 
 
 # Unsigned key backups, as earlier releases wrote them
@@ -230,16 +213,12 @@ async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(bucket
 
 @pytest.mark.slow
 async def test_standalone_validator_is_restored_with_its_weight_from_the_directory(buckets: Buckets) -> None:
-    before = await running(3, backup=BACKUP)
+    before = await running(2, backup=BACKUP)
     before.apply("Validator", "extra", world="aurora", weight=2)
     await before.settle()
     await fill_with_unsigned_backup(buckets, before, manifests=[manifest("Validator", "extra", weight=900)])
-    harness, genesis = Harness(), read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
-    harness.nodes.document, harness.nodes.chain, harness.nodes.height = genesis, before.nodes.chain, 6
-    for name, entries in SECRETS.items():
-        put_secret(harness, name, entries)
-    storage, restore = {"objectStore": OLD}, {"identityRef": IDENTITY}
-    harness.apply("World", "aurora", validators={"replicas": 3}, storage=storage, backup=BACKUP, restore=restore)
+    harness = empty_cluster(before)
+    apply(harness, identityRef=IDENTITY)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert harness.kube.read("Validator", "extra")["spec"]["weight"] == 2
@@ -280,7 +259,7 @@ async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed
     found = await planned(buckets, genesis_hash)
     topology = found.topology
     assert topology.problems == ()
-    assert {node.node_id: node.weight for node in topology.members} == {f"aurora-{number}": 1 for number in range(4)}
+    assert {node.node_id: node.weight for node in topology.members} == {f"aurora-{number}": 1 for number in range(2)}
     assert (found.topology.world.spec.image.repository, found.topology.world.spec.backup.recipients) == ("", ())
     made = found.keys
     assert made.key_ids == kept.key_ids
@@ -293,12 +272,10 @@ async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_has
     buckets: Buckets, text_snapshot: SnapshotAssertion
 ) -> None:
     before, harness, _, genesis = await lost_world()
-    other = await running(4, backup=BACKUP, storage={"snapshotInterval": 7})
+    other = await running(2, backup=BACKUP, storage={"snapshotInterval": 7})
     theirs = buckets.fill("old", other, ("", 6))
     apply(harness, identityRef=IDENTITY, genesisHash=content_id(encode(genesis)))
-    text = await refusal(harness)
-    assert "spec.restore.from" in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), "spec.restore.from") == text_snapshot
     buckets.fill("old", before, ("", 6))
     await harness.settle()
     assert harness.world["genesisHash"] == content_id(encode(genesis))

@@ -32,8 +32,7 @@ def apply(harness: Harness, replicas: int, **spec: Any) -> None:
 async def start_members(harness: Harness) -> None:
     """Assert that all members start with their listed identities, before any of them is in sync."""
     harness.nodes.slow_sync = MEMBERS
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     peer_ids = {node.node_id: node.peer_id for node in harness.nodes.nodes.values() if node.node_id in MEMBERS}
     assert peer_ids == {member.member_id: member.peer_id for member in harness.nodes.chain[0].members}
     harness.nodes.slow_sync = []
@@ -41,7 +40,7 @@ async def start_members(harness: Harness) -> None:
 
 @pytest.mark.slow
 async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pytest.MonkeyPatch) -> None:
-    before, harness, _, _ = await lost_world()
+    before, harness, _, _ = await lost_world(4)
     Buckets(monkeypatch).fill("old", before, ("", 6))
     harness.nodes.chain = [*before.nodes.chain]
     apply(harness, 3, restore={"identityRef": IDENTITY})
@@ -55,7 +54,7 @@ async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pyt
 
 @pytest.mark.slow
 async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    before, harness, _, _ = await lost_world()
+    before, harness, _, _ = await lost_world(4)
     before.apply("Validator", "aurora-3", roles=["validator", "storage", "gateway"])
     await before.settle()
     secret = (await Backup(monkeypatch, before).plan(world(4))).build_handoff().manifest("aurora")

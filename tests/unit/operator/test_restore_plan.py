@@ -23,7 +23,7 @@ from agentworld_supervisor.desired import DesiredState
 from agentworld_supervisor.restore import build_resumed_manifests
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator import test_party
-from tests.unit.operator.buckets import BACKUP, IDENTITY, OLD, SECRETS, Buckets, put_secret
+from tests.unit.operator.buckets import BACKUP, IDENTITY, OLD, Buckets, empty_cluster
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 from tests.unit.operator.test_restore_forgery import GOVERNANCE, manifest
@@ -138,7 +138,7 @@ async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup: Backu
 @pytest.mark.slow
 async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
     others = [Ed25519Signer(bytes([key.seed[0] + 10]) * 32) for key in test_party.GOVERNANCE.values()]
-    backup = Backup(monkeypatch, await test_party.founder(backup=BACKUP), others=others)
+    backup = Backup(monkeypatch, await test_party.running_party(backup=BACKUP), others=others)
     for manifests in ((), backup.keys.manifests):
         plan = await backup.plan(*manifests)
         assert [(node.node_id, node.address) for node in plan.topology.members] == [("aurora-0", test_party.ADDRESS)]
@@ -149,13 +149,10 @@ async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(mon
 
 async def restore_in_cluster(backup: Backup, *, epoch: int, **spec: Any) -> Harness:
     """Restore the world with ``spec.restore``, and assert that it becomes healthy."""
-    harness, nodes = Harness(), backup.original.nodes
-    harness.nodes.document, harness.nodes.chain, harness.nodes.height = nodes.document, nodes.chain[:epoch], 6
-    for name, entries in SECRETS.items():
-        put_secret(harness, name, entries)
+    harness = empty_cluster(backup.original)
+    harness.nodes.chain = harness.nodes.chain[:epoch]
     spec |= {"storage": {"objectStore": OLD}, "backup": BACKUP, "restore": {"identityRef": IDENTITY}}
-    harness.apply("World", "aurora", **spec)
-    await harness.settle()
+    await harness.edit(**spec)
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     held = decrypted_backup(harness).key_ids
     assert all(any(key.key_id in held for key in member.keys) for member in harness.nodes.chain[-1].members)
@@ -167,8 +164,7 @@ async def test_a_replaced_governance_key_hands_over_again_after_a_rollback(backu
     original, governance = backup.original, {"keys": ["successor"]}
     original.now_ms += 1000
     original.apply("MembershipKey", "successor", world="aurora", purpose="Governance")
-    original.apply("World", "aurora", governance=governance)
-    await original.settle()
+    await original.edit(governance=governance)
     backup.buckets.fill("old", original, ("", 6))
     restored = await restore_in_cluster(backup, epoch=1, validators={"replicas": 2}, governance=governance)
     assert restored.nodes.chain[-1].governance == original.nodes.chain[-1].governance

@@ -26,12 +26,13 @@ from tests.unit.operator.buckets import (
     SECRETS,
     Buckets,
     apply,
+    empty_cluster,
     lost_world,
     put_secret,
     refusal,
     settings,
 )
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 
 pytestmark = pytest.mark.real_time  # The object store uses its own threads.
@@ -66,7 +67,7 @@ async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(
     apply(harness, identityRef=IDENTITY)
     assert "use another prefix" in await refusal(harness)
     apply(harness, NEW, identityRef=IDENTITY, **{"from": OLD})
-    await harness.settle()
+    await harness.once()
     assert settings(harness)["restored"]["height"] == 6
 
 
@@ -77,10 +78,7 @@ async def test_restore_times_out_if_the_bucket_does_not_respond(
     monkeypatch.setattr(bucket, "RESTORE_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
     apply(harness, identityRef=IDENTITY)
-    text = await refusal(harness)
-    assert "spec.storage.objectStore" in text
-    assert "0.1 s" in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), "spec.storage.objectStore", "0.1 s") == text_snapshot
 
 
 async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> None:
@@ -94,7 +92,7 @@ async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> N
 
 
 async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Buckets) -> None:
-    harness = await running(4)
+    harness = await running(1)
     apply(harness, None, **{"from": OLD, "height": 3})
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
@@ -125,6 +123,15 @@ async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(bucket
     assert harness.kube.read("ConfigMap", "aurora-genesis")["metadata"]["annotations"]["agentworld.dev/reached"] == "8"
 
 
+async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets: Buckets) -> None:
+    before, harness, _, _ = await lost_world()
+    buckets.fill("old", before, ("", 9))
+    buckets.fill("new", before, ("", 5))
+    apply(harness, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
+    await harness.once()
+    assert settings(harness)["restored"]["height"] == 6
+
+
 @pytest.mark.parametrize("last", [7, 9])
 async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
     buckets: Buckets, last: int, text_snapshot: SnapshotAssertion
@@ -133,18 +140,7 @@ async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5), ("other", last))
     apply(harness, NEW, identityRef=IDENTITY, height=8, **{"from": OLD})
-    text = await refusal(harness)
-    assert "spec.storage.objectStore" in text
-    assert text == text_snapshot
-
-
-async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets: Buckets) -> None:
-    before, harness, _, _ = await lost_world()
-    buckets.fill("old", before, ("", 9))
-    buckets.fill("new", before, ("", 5))
-    apply(harness, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
-    await harness.once()
-    assert settings(harness)["restored"]["height"] == 6
+    assert mentioning(await refusal(harness), "spec.storage.objectStore") == text_snapshot
 
 
 @pytest.mark.parametrize(
@@ -173,9 +169,7 @@ async def test_impossible_restore_is_refused_with_an_explanation(
     buckets.fill("old", before, ("", 9))
     put_secret(harness, "other", {"key.txt": str(type(PERSON).generate())})
     apply(harness, store, **{"identityRef": IDENTITY, **restore})
-    text = await refusal(harness)
-    assert f"{field}: " in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), f"{field}: ") == text_snapshot
 
 
 async def test_restore_proceeds_once_the_bucket_secret_exists(
@@ -185,12 +179,9 @@ async def test_restore_proceeds_once_the_bucket_secret_exists(
     buckets.fill("old", before, ("", 6))
     harness.kube.remove("Secret", "s3")
     apply(harness, identityRef=IDENTITY)
-    text = await refusal(harness)
-    assert "spec.storage.objectStore.secretRef" in text
-    assert "s3" in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), "spec.storage.objectStore.secretRef", "s3") == text_snapshot
     put_secret(harness, "s3", SECRETS["s3"])
-    await harness.settle()
+    await harness.once()
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
 
 
@@ -199,13 +190,11 @@ async def test_restore_is_refused_if_other_keys_were_already_generated(
 ) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 6))
-    harness.apply("World", "aurora", validators={"replicas": 4}, genesis={"modules": [MISSING]})
+    harness.apply("World", "aurora", validators={"replicas": 2}, genesis={"modules": [MISSING]})
     await harness.once()
     assert "aurora-0-g1" in harness.kube.names("Secret")
     apply(harness, identityRef=IDENTITY)
-    text = await refusal(harness)
-    assert "aurora-0-g1" in text
-    assert text == text_snapshot
+    assert mentioning(await refusal(harness), "aurora-0-g1") == text_snapshot
 
 
 PRIVATE = generate()
@@ -214,24 +203,13 @@ MISSING = {"moduleId": "counter", "version": "1.0.0", "artifact": {"blob": "ab" 
 
 @pytest.mark.slow
 async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets: Buckets) -> None:
-    before = await running(3, backup=BACKUP)
+    before = await running(2, backup=BACKUP)
     put_secret(before, "extra-net", {"identity.pem": PRIVATE.pem().decode()})
     before.apply("Validator", "extra", world="aurora", weight=2, identity={"secretRef": {"name": "extra-net"}})
     await before.settle()
-    harness = Harness()
-    genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
-    harness.nodes.document, harness.nodes.chain, harness.nodes.height = genesis, before.nodes.chain, 6
-    for name, entries in SECRETS.items():
-        put_secret(harness, name, entries)
     buckets.fill("old", before, ("", 6))
-    harness.apply(
-        "World",
-        "aurora",
-        validators={"replicas": 3},
-        storage={"objectStore": OLD},
-        backup=BACKUP,
-        restore={"identityRef": IDENTITY},
-    )
+    harness = empty_cluster(before)
+    apply(harness, identityRef=IDENTITY)
     await harness.settle()
     assert harness.kube.read("Validator", "extra")["spec"]["weight"] == 2
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
@@ -244,7 +222,7 @@ async def test_standalone_validators_are_restored_with_their_identity_secrets(bu
 @pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 async def test_restore_completes_after_an_operator_crash(buckets: Buckets, *, before: bool) -> None:
-    lost, calm, _, genesis = await lost_world()
+    lost, calm, _, genesis = await lost_world(4)
     buckets.fill("old", lost, ("", 9))
     apply(calm, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
     first = len(calm.kube.writes)
@@ -289,7 +267,7 @@ async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     new = harness.nodes.chain[1].members
-    assert [member.keys[0].generation for member in new] == [2] * 4
+    assert [member.keys[0].generation for member in new] == [2, 2]
     assert not {key.key_id for member in new for key in member.keys} & kept.key_ids
     assert len(harness.nodes.chain) == 2, "nothing has to be changed afterwards"
 

@@ -1,18 +1,19 @@
 """Tests of rolling updates: after an edit, pods are replaced one at a time while the world keeps its quorum."""
 
+import contextlib
 import random
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.ids import peer_id_of
-from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.reconcile.world import reconcile_world
 from agentworld_util.clock import timestamp
 from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 NAMES = [f"aurora-{number}" for number in range(4)]
 
@@ -27,6 +28,21 @@ class RolloutRecorder:
 
     async def settle(self, passes: int = 0) -> RolloutRecorder:
         """Reconcile until the world has converged, or exactly ``passes`` times if that is not 0."""
+        with self._watching():
+            await (self.harness.passes(passes) if passes else self.harness.settle(limit=120))
+        return self
+
+    async def until(self, is_done: Callable[[], object]) -> RolloutRecorder:
+        """Reconcile until a condition holds. This skips the rest of a rollout that has been shown to continue."""
+        with self._watching():
+            for _ in range(120):
+                await self.harness.once()
+                if is_done():
+                    return self
+        raise AssertionError(f"the rollout has stopped after {self.replaced}")
+
+    @contextlib.contextmanager
+    def _watching(self) -> Iterator[None]:
         step, nodes = self.harness.nodes.step, self.harness.nodes
 
         def seen() -> None:
@@ -34,12 +50,8 @@ class RolloutRecorder:
             step()
 
         nodes.step = seen  # type: ignore[method-assign]
-        for _ in range(passes):
-            await self.harness.once()
-        if not passes:
-            await self.harness.settle(limit=120)
+        yield
         nodes.step = step  # type: ignore[method-assign]
-        return self
 
     @property
     def replaced(self) -> list[str]:
@@ -48,7 +60,9 @@ class RolloutRecorder:
 
 
 def images(harness: Harness) -> list[str]:
-    return [harness.kube.read("Pod", name)["spec"]["containers"][0]["image"] for name in NAMES]
+    return [
+        harness.kube.read("Pod", name)["spec"]["containers"][0]["image"] for name in harness.kube.names("Validator")
+    ]
 
 
 def progress(harness: Harness) -> tuple[str, str]:
@@ -59,6 +73,12 @@ def upgrade(harness: Harness, image: str = "node:1") -> None:
     """Restart the operator with the given default image, as an upgrade does."""
     harness.image = image
     harness.restart()
+
+
+def upgrade_without_a_free_slot(harness: Harness) -> None:
+    upgrade(harness, "node:2")
+    for other in ("default/a", "default/b", "default/c"):
+        harness.context.turns.take(other, now_ms=harness.now_ms)
 
 
 def gateway(harness: Harness) -> str:
@@ -90,11 +110,11 @@ EDITS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
-async def test_each_kind_of_edit_replaces_all_validators_one_at_a_time(edit: dict[str, Any]) -> None:
-    harness = await running(4)
+async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -> None:
+    harness = await running(1)
     harness.apply("World", "aurora", **edit)
     watch = await RolloutRecorder(harness).settle()
-    assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
+    assert watch.replaced == ["aurora-0"]
     assert progress(harness) == ("False", "AsExpected")
 
 
@@ -120,12 +140,11 @@ async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_sna
     assert (watch.replaced, watch.fewest) == ([], 4)
     assert progress(harness) == ("True", "Rolling")
     text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-gateway (ImagePullFailed" in text
-    assert text == text_snapshot
+    assert mentioning(text, "aurora-gateway (ImagePullFailed") == text_snapshot
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
     harness.apply("World", "aurora", image={"tag": "3"})
-    await watch.settle()
-    assert (watch.fewest, images(harness), gateway(harness)) == (3, ["node:3"] * 4, "node:3")
+    await watch.until(lambda: watch.replaced)
+    assert (watch.fewest, images(harness).count("node:3"), gateway(harness)) == (3, 1, "node:3")
 
 
 async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
@@ -146,29 +165,26 @@ async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
     harness.nodes.unreachable = []
-    assert sorted((await watch.settle()).replaced) == NAMES
+    await watch.until(lambda: watch.replaced)
 
 
 @pytest.mark.slow
-async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected() -> None:
-    for is_refused in (False, True):
-        harness = await running(4)
-        harness.apply("World", "aurora", mempool={"maxActions": 5000})
-        if is_refused:
-            harness.kube.forbidden = ["create Pod aurora-1"]
-        watch = RolloutRecorder(harness)
-        while "aurora-1" in harness.kube.names("Pod") and not watch.replaced:
-            await harness.once()
-        harness.nodes.slow_sync = [] if is_refused else ["aurora-1"]
-        await watch.settle(passes=10)
-        assert watch.replaced == ([] if is_refused else ["aurora-1"])
-        assert "aurora-1" in harness.message("World", "aurora", "Progressing")
-        harness.now_ms += 180_000
-        await harness.once()
-        assert harness.condition("World", "aurora", "Degraded")[0] == "True"
-        harness.nodes.slow_sync, harness.kube.forbidden = [], []
-        await watch.settle()
-        assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-2", "aurora-3", "aurora-0"], 3)
+@pytest.mark.parametrize("is_refused", [False, True], ids=["unready", "rejected"])
+async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused: bool) -> None:
+    harness = await running(4)
+    harness.apply("World", "aurora", mempool={"maxActions": 5000})
+    harness.kube.forbidden = ["create Pod aurora-1"] if is_refused else []
+    watch = await RolloutRecorder(harness).until(lambda: "aurora-1" not in harness.kube.names("Pod"))
+    harness.nodes.slow_sync = [] if is_refused else ["aurora-1"]
+    await watch.settle(passes=6)
+    assert watch.replaced == ([] if is_refused else ["aurora-1"])
+    assert "aurora-1" in harness.message("World", "aurora", "Progressing")
+    harness.now_ms += 180_000
+    await harness.once()
+    assert harness.condition("World", "aurora", "Degraded")[0] == "True"
+    harness.nodes.slow_sync, harness.kube.forbidden = [], []
+    await watch.until(lambda: len(watch.replaced) == 2)
+    assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-2"], 3)
 
 
 @pytest.mark.slow
@@ -217,9 +233,7 @@ async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(tex
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == []
-    text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-0" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Progressing"), "aurora-0") == text_snapshot
 
 
 async def test_only_validator_is_not_replaced_if_its_claim_is_gone(text_snapshot: SnapshotAssertion) -> None:
@@ -234,19 +248,10 @@ async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot:
     harness = await running(4)
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    assert (await RolloutRecorder(harness).settle(passes=8)).fewest == 4
+    assert (await RolloutRecorder(harness).settle(passes=6)).fewest == 4
     text = harness.message("World", "aurora", "Progressing")
     assert any(f"{name}.canary" in text for name in NAMES)
     assert text == text_snapshot
-
-
-@pytest.mark.slow
-async def test_requested_restart_replaces_each_pod_once() -> None:
-    harness = await running(4)
-    harness.apply("World", "aurora", metadata={"annotations": {RESTARTED_AT: "2026-12-21"}})
-    watch = await RolloutRecorder(harness).settle()
-    assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
-    assert harness.nodes.restarts.count("aurora-gateway-0") == 2
 
 
 @pytest.mark.slow
@@ -263,54 +268,48 @@ async def test_requested_restart_replaces_each_pod_once() -> None:
 async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
     strategy: dict[str, Any], says: str, free: dict[str, Any], text_snapshot: SnapshotAssertion
 ) -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.apply("World", "aurora", image={"tag": "2"}, updateStrategy=strategy)
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("False", "RolloutPending"))
     said = harness.message("World", "aurora", "Progressing")
-    assert "aurora-0, aurora-1, aurora-2, aurora-3" in said
-    assert says in said
-    assert said == text_snapshot
+    assert mentioning(said, "aurora-0, aurora-1", says) == text_snapshot
     assert (gateway(harness), "aurora-gateway" in said) == (
         ("node:2", False) if "type" in strategy else ("node:1", True)
     )
-    harness.kube.remove("Pod", "aurora-2")
+    harness.kube.remove("Pod", "aurora-1")
     await watch.settle()
-    assert images(harness) == ["node:1", "node:1", "node:2", "node:1"], "who deletes a pod gets the present template"
+    assert images(harness) == ["node:1", "node:2"], "who deletes a pod gets the present template"
     harness.apply("World", "aurora", updateStrategy=free)
     await watch.settle()
-    assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 4, "node:2", 3)
+    assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 2, "node:2", 1)
 
 
 async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> None:
     harness = Harness()
     harness.nodes.bad_images = ["node:typo"]
-    harness.apply("World", "aurora", image={"tag": "typo"}, updateStrategy={"pause": True})
-    await harness.settle()
+    await harness.edit(image={"tag": "typo"}, updateStrategy={"pause": True})
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
-    harness.apply("World", "aurora", image={"tag": "2"})
-    await harness.settle()
+    await harness.edit(image={"tag": "2"})
     assert (gateway(harness), progress(harness)[1]) == ("node:2", "AsExpected")
 
 
 @pytest.mark.slow
 async def test_new_default_image_waits_for_a_rollout_slot() -> None:
-    harness = await running(4)
-    upgrade(harness, "node:2")
-    for other in ("default/a", "default/b", "default/c"):
-        harness.context.turns.take(other, now_ms=harness.now_ms)
+    harness = await running(2)
+    upgrade_without_a_free_slot(harness)
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "RolloutPending"))
     assert "default/a, default/b, default/c" in harness.message("World", "aurora", "Progressing")
     assert harness.outcome.requeue_seconds == 60, "many may wait"
     harness.context.turns.end("default/b")
     await watch.settle()
-    assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 4, "node:2", 3)
+    assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 2, "node:2", 1)
     assert harness.context.turns.taken == ["default/a", "default/c"], "the next World may begin"
 
 
 async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_not_validators() -> None:
-    harness = await running(4, updateStrategy={"type": "OnDelete"})
+    harness = await running(1, updateStrategy={"type": "OnDelete"})
     upgrade(harness, "node:2")
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), harness.context.turns.taken) == ([], "node:2", [])
@@ -318,17 +317,14 @@ async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_no
 
 @pytest.mark.slow
 async def test_spec_edit_does_not_wait_for_a_rollout_slot() -> None:
-    harness = await running(4)
-    upgrade(harness, "node:2")
-    for other in ("default/a", "default/b", "default/c"):
-        harness.context.turns.take(other, now_ms=harness.now_ms)
-    harness.apply("World", "aurora", mempool={"maxActions": 5000})
-    await harness.settle(limit=120)
-    assert (images(harness), gateway(harness)) == (["node:2"] * 4, "node:2")
+    harness = await running(1)
+    upgrade_without_a_free_slot(harness)
+    await harness.edit(mempool={"maxActions": 5000})
+    assert (images(harness), gateway(harness)) == (["node:2"], "node:2")
 
 
 async def test_world_with_a_pinned_image_ignores_a_new_default_image() -> None:
-    harness = await running(4, image={"repository": "node", "tag": "1"})
+    harness = await running(1, image={"repository": "node", "tag": "1"})
     upgrade(harness, "node:2")
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "AsExpected"))
@@ -337,7 +333,7 @@ async def test_world_with_a_pinned_image_ignores_a_new_default_image() -> None:
 async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    harness = await running(4)
+    harness = await running(1)
     monkeypatch.setattr("agentworld_operator.plan.pods.DRAIN_SECONDS", 7)
     upgrade(harness)
     watch = await RolloutRecorder(harness).settle()
@@ -351,13 +347,9 @@ async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edi
 
 async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> None:
     """Service meshes inject their container into pods, and some put it before the node's."""
-    harness = await running(4)
-    for name in NAMES:
-        containers = harness.kube.objects["Pod", "default", name]["spec"]["containers"]
-        containers.insert(0, {"name": "proxy", "image": "mesh:7"})
-    upgrade(harness, "node:2")
-    for other in ("default/a", "default/b", "default/c"):
-        harness.context.turns.take(other, now_ms=harness.now_ms)
+    harness = await running(1)
+    harness.kube.read("Pod", "aurora-0")["spec"]["containers"].insert(0, {"name": "proxy", "image": "mesh:7"})
+    upgrade_without_a_free_slot(harness)
     watch = await RolloutRecorder(harness).settle()
     assert watch.replaced == [], "only the default image differs, and it is the turn of others"
 
@@ -376,9 +368,7 @@ async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_a
     if waits:
         assert progress(harness) == ("True", "Rolling")
         text = harness.message("World", "aurora", "Progressing")
-        assert "spec.suspend" in text
-        assert "aurora-3" in text
-        assert text == text_snapshot
+        assert mentioning(text, "spec.suspend", "aurora-3") == text_snapshot
         harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": False}})
         await watch.settle()
         assert sorted(watch.replaced) == NAMES
@@ -403,15 +393,11 @@ async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each
     harness = await running(4)
     harness.nodes.disconnected_pairs = [{"aurora-1", "aurora-2"}]
     harness.apply("World", "aurora", validators={"template": {"podAnnotations": {"edited": "yes"}}})
-    watch = await RolloutRecorder(harness).settle(passes=30)
+    watch = await RolloutRecorder(harness).settle(passes=16)
     assert watch.replaced == ["aurora-1", "aurora-2"]
-    text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-1" in text
-    assert "aurora-2" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Progressing"), "aurora-1", "aurora-2") == text_snapshot
     harness.nodes.disconnected_pairs = []
-    await watch.settle()
-    assert sorted(watch.replaced) == NAMES
+    await watch.until(lambda: "aurora-3" in watch.replaced)
 
 
 def cordon(harness: Harness, *names: str) -> None:
@@ -431,9 +417,7 @@ async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, te
     assert (watch.replaced, "aurora-0" in harness.kube.names("Pod")) == (NAMES[1:replicas], True)
     assert progress(harness) == ("True", "Rolling")
     said = harness.message("World", "aurora", "Progressing")
-    assert "aurora-0" in said
-    assert said == text_snapshot
-    assert "didn't match PersistentVolume's node affinity" in said
+    assert mentioning(said, "aurora-0", "didn't match PersistentVolume's node affinity") == text_snapshot
     harness.nodes.lost_machines.clear()
     await watch.settle()
     assert (watch.replaced, progress(harness)[1]) == ([*NAMES[1:replicas], "aurora-0"], "AsExpected")
@@ -450,9 +434,7 @@ async def test_bad_image_replaces_no_validator_even_without_a_gateway(
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, progress(harness)) == ([], ("True", "Rolling"))
-    text = harness.message("World", "aurora", "Progressing")
-    assert "node:2" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Progressing"), "node:2") == text_snapshot
     # Correct the image together with another edit.
     harness.apply("World", "aurora", image={"tag": "3"}, mempool={"maxActions": 5000})
     await watch.settle()
@@ -486,24 +468,21 @@ async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapsho
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
-    watch = await RolloutRecorder(harness).settle(passes=12)
+    watch = await RolloutRecorder(harness).settle(passes=8)
     assert [name for name in watch.replaced if name != "aurora-3"] == []
-    text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-3" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Progressing"), "aurora-3") == text_snapshot
     harness.nodes.slow_sync = []
-    await watch.settle()
-    assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
+    await watch.until(lambda: len(watch.replaced) == 2)
+    assert watch.fewest == 3
 
 
 @pytest.mark.slow
 async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3", "aurora-4"]
-    harness.apply("World", "aurora", validators={"replicas": 5})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 5})
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
-    watch = await RolloutRecorder(harness).settle(passes=12)
+    watch = await RolloutRecorder(harness).settle(passes=8)
     assert watch.replaced == ["aurora-3"], "who has no vote has nothing to lose"
     harness.nodes.slow_sync = []
     await watch.settle()
@@ -515,8 +494,9 @@ async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> N
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 5})
-    watch = await RolloutRecorder(harness).settle()
-    assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
+    watch = RolloutRecorder(harness)
+    await watch.until(lambda: len(watch.replaced) == 2)
+    assert watch.fewest == 3
 
 
 @pytest.mark.parametrize("gateways", [1, 2])

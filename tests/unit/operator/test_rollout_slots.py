@@ -6,7 +6,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.rollout import RolloutTurns
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 from tests.unit.operator.test_rollout import cordon, upgrade
 
 MINUTE_MS = 60_000
@@ -32,8 +32,7 @@ async def start_blocked_rollout(cause: str) -> Harness:
     else:
         harness.nodes.bad_images = ["node:2"]
     upgrade(harness, "node:2")
-    for _ in range(3):
-        await harness.once()
+    await harness.passes(3)
     return harness
 
 
@@ -98,6 +97,4 @@ async def test_a_waiting_world_names_the_stuck_rollouts(text_snapshot: SnapshotA
     await harness.once()
     assert harness.condition("World", "aurora", "Progressing") == ("False", "RolloutPending")
     text = harness.message("World", "aurora", "Progressing")
-    assert "a/pond, b/lake, c/sea" in text
-    assert "node.image" in text
-    assert text == text_snapshot
+    assert mentioning(text, "a/pond, b/lake, c/sea", "node.image") == text_snapshot

@@ -14,10 +14,10 @@ from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_ob
 from agentworld_operator.resources.objects import data_of
 from tests.unit.core.manifests.samples import world
 from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import running
+from tests.unit.operator.harness import mentioning, running
 
 MONITORING = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
-EVERYBODY = ("aurora-0", "aurora-1", "aurora-2", "aurora-3")
+EVERYBODY = ("aurora-0", "aurora-1")
 PODS = {"podSelector": {"matchLabels": {"app": "am"}}}
 
 
@@ -117,23 +117,17 @@ async def test_validators_reach_the_api_server_only_at_its_configured_addresses(
 
 @pytest.mark.slow
 async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running(4)
+    harness = await running(2)
     sink = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager"}}}
-    harness.apply("World", "aurora", revocation={"delivery": {"sinks": [sink]}})
-    await harness.settle()
+    await harness.edit(revocation={"delivery": {"sinks": [sink]}})
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "SinkSecretMissing")
-    text = harness.message("World", "aurora", "AlertsDelivered")
-    assert "Secret pager" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "AlertsDelivered"), "Secret pager") == text_snapshot
     assert len(harness.events("SinkSecretMissing")) == 1
     assert not await harness.needs_reconcile()
     harness.kube.put(secret("pager", other=b"x"))
     assert await harness.needs_reconcile()
     await harness.settle()
-    says = harness.message("World", "aurora", "AlertsDelivered")
-    assert "Secret pager" in says
-    assert "token" in says
-    assert says == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "AlertsDelivered"), "Secret pager", "token") == text_snapshot
     before = {name: harness.kube.read("Pod", name)["metadata"] for name in EVERYBODY}
     harness.kube.merge("Secret", "pager", {"data": {"token": "c2VzYW1l"}})
     await harness.settle()
@@ -143,13 +137,12 @@ async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapsho
         now = harness.kube.read("Pod", name)["metadata"]
         assert now["uid"] == old["uid"]
         assert now["annotations"] != old["annotations"], "the kubelet takes it up at once"
-    harness.apply("World", "aurora", revocation={"delivery": {"sinks": [{"log": {}}]}})
-    await harness.settle()
+    await harness.edit(revocation={"delivery": {"sinks": [{"log": {}}]}})
     assert "aurora-sinks" not in harness.kube.names("Secret")
 
 
 async def test_validators_may_create_events_only_with_an_event_sink() -> None:
-    harness = await running(4)
+    harness = await running(1)
 
     def may() -> bool:
         rules = harness.kube.read("Role", "aurora-0")["rules"]
@@ -157,8 +150,7 @@ async def test_validators_may_create_events_only_with_an_event_sink() -> None:
 
     assert not may()
     for sinks, allowed in (([{"event": {}}, {"log": {}}], True), ([{"log": {}}], False)):
-        harness.apply("World", "aurora", revocation={"delivery": {"sinks": sinks}})
-        await harness.settle()
+        await harness.edit(revocation={"delivery": {"sinks": sinks}})
         assert may() == allowed
 
 
@@ -166,10 +158,9 @@ async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
     store = {"bucket": "worlds", "endpoint": "http://minio.storage:9000", "secretRef": {"name": "s3"}}
     manifest = world(storage={"objectStore": store})
     assert referenced_objects(manifest) == [("Secret", "default", "s3"), ("Service", "storage", "minio")]
-    harness = await running(4)
+    harness = await running(1)
     harness.kube.put(secret("s3", accessKeyId=b"id", secretAccessKey=b"key"))
-    harness.apply("World", "aurora", storage={"objectStore": store})
-    await harness.settle()
+    await harness.edit(storage={"objectStore": store})
     mounted = data_of(harness.kube.read("Secret", "aurora-sinks"))
     assert mounted == {"s3_accessKeyId": b"id", "s3_secretAccessKey": b"key"}
     settings = harness.kube.read("ConfigMap", "aurora-config")["data"]["settings.json"]
@@ -177,7 +168,7 @@ async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
     rules = harness.kube.read("NetworkPolicy", "aurora-validators")["spec"]["egress"]
     assert {"ports": tcp(9000)} in rules
     status = harness.kube.read("World", "aurora")["status"]["storage"]
-    assert (status["holders"], status["bucketComplete"]) == (4, False)
+    assert (status["holders"], status["bucketComplete"]) == (1, False)
 
 
 async def test_bucket_error_degrades_the_world_without_hiding_an_unreachable_validator() -> None:

@@ -5,7 +5,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.startup import Startup
 from agentworld_operator.reconcile.world import reconcile_world
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 
 def answer_as_starting(harness: Harness, startups: dict[str, Startup], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,13 +28,8 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(
     answer_as_starting(harness, startups, monkeypatch)
     await harness.settle()
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Starting")
-    text = harness.message("Validator", "aurora-1", "Ready")
-    assert "rebuilding, 40%" in text
-    assert text == text_snapshot
-    text = harness.message("World", "aurora", "Degraded")
-    assert "aurora-1" in text
-    assert "rebuilding, 40%" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("Validator", "aurora-1", "Ready"), "rebuilding, 40%") == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "aurora-1", "rebuilding, 40%") == text_snapshot
 
     outcome = await reconcile_world(harness.context, "default", "aurora")
     startups["aurora-1"] = Startup("rebuilding, 49%")
@@ -64,7 +59,4 @@ async def test_progress_extends_the_deadline_of_a_start(
     harness.now_ms += 2_000
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ProgressDeadlineExceeded")
-    text = harness.message("World", "aurora", "Degraded")
-    assert "aurora-1" in text
-    assert "migrating, 30%" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "aurora-1", "migrating, 30%") == text_snapshot

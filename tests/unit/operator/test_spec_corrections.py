@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 
 def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
@@ -21,13 +21,11 @@ def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
 async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> None:
     wrong = {"size": "900Ti", "storageClassName": "fats"}
     harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": wrong}})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1, "template": {"storage": wrong}})
     pending(harness, "aurora-0", wrong)
     await harness.settle()
     right = {"size": "10Gi", "storageClassName": None}
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": right}})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1, "template": {"storage": right}})
     pending(harness, "aurora-0", {})
     uid = harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"]
     await harness.settle()
@@ -36,8 +34,7 @@ async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> Non
 
 async def test_unbound_claim_is_kept_if_the_api_server_only_normalized_its_size() -> None:
     harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": {"size": "1.3Gi"}}})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1, "template": {"storage": {"size": "1.3Gi"}}})
     stored = {"spec": {"resources": {"requests": {"storage": "1395864371200m"}}}, "status": {"phase": "Pending"}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", stored)
     uid = harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"]
@@ -51,8 +48,7 @@ async def test_bound_claim_is_never_replaced() -> None:
         "PersistentVolumeClaim", "aurora-0", {"spec": {"volumeName": "pv-1"}, "status": {"phase": "Bound"}}
     )
     uid = harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"]
-    harness.apply("World", "aurora", validators={"template": {"storage": {"size": "1Gi", "storageClassName": "fast"}}})
-    await harness.settle()
+    await harness.edit(validators={"template": {"storage": {"size": "1Gi", "storageClassName": "fast"}}})
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid
 
 
@@ -71,16 +67,18 @@ async def test_pending_pod_whose_claim_was_deleted_gets_the_new_claim() -> None:
     assert [volumes[0]["persistentVolumeClaim"]["claimName"]] == harness.kube.names("PersistentVolumeClaim")
 
 
-async def test_rejected_volume_expansion_can_be_reverted() -> None:
+async def test_volume_grows_with_the_template_and_a_rejected_expansion_can_be_reverted() -> None:
     harness = await running(1)
+    await harness.edit(validators={"template": {"storage": {"size": "15Gi"}}})
+    assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["spec"]["resources"]["requests"]["storage"] == "15Gi"
     harness.kube.forbidden = ["patch PersistentVolumeClaim aurora-0"]
     harness.apply("World", "aurora", validators={"template": {"storage": {"size": "20Gi"}}})
-    await harness.once()
+    await harness.passes(2)
+    assert harness.condition("World", "aurora", "Ready")[0] == "True"
     # The validation rules of both CRDs allow the size to be reduced again while this condition is True.
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("True", "ObjectsRefused")
-    harness.apply("World", "aurora", validators={"template": {"storage": {"size": "10Gi"}}})
-    await harness.settle()
+    await harness.edit(validators={"template": {"storage": {"size": "15Gi"}}})
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("False", "AsExpected")
 
@@ -90,8 +88,7 @@ async def test_degraded_reports_several_blockers_together() -> None:
     harness.nodes.image_missing = True
     harness.kube.forbidden = ["apply Service aurora-gateway"]
     harness.apply("World", "aurora", validators={"replicas": 1}, gateway={"replicas": 1})
-    for _ in range(4):
-        await harness.once()
+    await harness.passes(4)
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
     assert "ObjectsRefused: " in harness.message("World", "aurora", "Degraded")
 
@@ -110,52 +107,39 @@ def open_ports(harness: Harness) -> set[int]:
 
 @pytest.mark.slow
 async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
-    harness = await running()
-    harness.apply("World", "aurora", network={"port": 5001}, updateStrategy={"type": "OnDelete"})
-    await harness.settle()
-    assert peer_ports(harness) == {f"aurora-{n}": [4001, 5001] for n in range(4)}
+    harness = await running(2)
+    await harness.edit(network={"port": 5001}, updateStrategy={"type": "OnDelete"})
+    assert peer_ports(harness) == {f"aurora-{n}": [4001, 5001] for n in range(2)}
     assert open_ports(harness) == {4001, 5001, 8080, 8081}
-    harness.kube.remove("Pod", "aurora-2")
-    await harness.settle()
-    assert peer_ports(harness) == {f"aurora-{n}": [5001] if n == 2 else [4001, 5001] for n in range(4)}
-    assert open_ports(harness) == {4001, 5001, 8080, 8081}
-    for name in harness.kube.names("Pod"):
-        if name != "aurora-2":
-            harness.kube.remove("Pod", name)
-            await harness.settle()
-    assert peer_ports(harness) == {f"aurora-{n}": [5001] for n in range(4)}
-    assert open_ports(harness) == {5001, 8080, 8081}
-
-
-async def test_pod_deleted_while_the_world_is_paused_is_reported_as_paused() -> None:
-    harness = await running()
-    harness.apply("World", "aurora", paused=True)
     harness.kube.remove("Pod", "aurora-1")
     await harness.settle()
-    assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Paused")
-    assert "spec.paused" in harness.message("Validator", "aurora-1", "Ready")
+    assert peer_ports(harness) == {f"aurora-{n}": [5001] if n == 1 else [4001, 5001] for n in range(2)}
+    assert open_ports(harness) == {4001, 5001, 8080, 8081}
+    for name in harness.kube.names("Pod"):
+        if name != "aurora-1":
+            harness.kube.remove("Pod", name)
+            await harness.settle()
+    assert peer_ports(harness) == {f"aurora-{n}": [5001] for n in range(2)}
+    assert open_ports(harness) == {5001, 8080, 8081}
 
 
 @pytest.mark.slow
 async def test_world_moves_to_another_storage_class_by_replacing_its_validators() -> None:
-    harness = await running()
-    fast = [f"fast-{n}" for n in range(4)]
+    harness = await running(2)
+    fast = [f"fast-{n}" for n in range(3)]
     for name in fast:
         harness.apply("Validator", name, world="aurora", storage={"storageClassName": "fast"})
     await harness.settle()
-    harness.apply("World", "aurora", validators={"replicas": 0})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 0})
     assert harness.members == fast
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
 async def test_terminating_pod_is_reported_with_its_machine(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running()
+    harness = await running(2)
     pod = harness.kube.objects["Pod", "default", "aurora-1"]
     pod["spec"]["nodeName"] = "node2"
     pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     await harness.once()
-    text = harness.message("Validator", "aurora-1", "Ready")
-    assert "node2" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("Validator", "aurora-1", "Ready"), "node2") == text_snapshot

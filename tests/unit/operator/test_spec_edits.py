@@ -1,7 +1,9 @@
 """Tests that no edit of a World's spec is silently ignored: it takes effect, is rejected, or is reported."""
 
+import contextlib
 import itertools
 import re
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -146,9 +148,38 @@ VOLATILE_METADATA = dict.fromkeys(("uid", "generation", "resourceVersion", "crea
 SECTIONS = [name for name in fields_of(WorldSpec) if name not in SKIPPED_WHILE_RUNNING]
 
 
+def with_new_value(world: Harness, section: str, edits: Iterable[Any]) -> tuple[Harness, Any] | None:
+    """Return a copy of the cluster with the first valid edit that changes the World's spec, and that edit."""
+    for edit in edits:
+        harness = world.copy()
+        harness.apply("World", "aurora", **{section: edit})
+        with contextlib.suppress(InvalidManifest):
+            if parsed(harness).spec != parsed(world).spec:
+                return harness, edit
+    return None
+
+
+def parsed(harness: Harness) -> World:
+    return parse_manifest(harness.kube.read("World", "aurora"))
+
+
+def only_the_rollout_remains(harness: Harness) -> bool:
+    """Return whether all objects are as declared, except a validator's pod that the operator is about to replace."""
+    is_rolling = harness.condition("World", "aurora", "Progressing") == ("True", "Rolling")
+    is_due = is_rolling and "Remaining: aurora-0" in harness.message("World", "aurora", "Progressing")
+    is_effective = harness.condition("World", "aurora", "FieldsEffective")[0] == "True"
+    return is_effective and not_as_declared(harness) in ([], ["Pod aurora-0"] if is_due else [])
+
+
+def assert_converged(harness: Harness, path: str) -> None:
+    assert not_as_declared(harness) == [], path
+    assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected"), path
+
+
 @pytest.mark.parametrize("section", few_of(SECTIONS))
 async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_condition(section: str) -> None:
-    unedited = await running(1, observers={"replicas": 1})
+    """Each field is edited by itself. The edits that take effect in one reconcile then converge together."""
+    unedited = together = await running(1, observers={"replicas": 1})
     found = values(fields_of(WorldSpec)[section].check, section)
     # The operator passes an affinity on unchanged, so all of its subfields count as one field.
     for path, choices in itertools.groupby(found, lambda item: re.sub("(?<=affinity).*|\\[\\]", "", item[0])):
@@ -157,22 +188,19 @@ async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_cond
         world, required = unedited, REQUIRED_WITH.get(path)
         if required:
             world = unedited.copy()
-            world.apply("World", "aurora", **{section: required})
-            await world.settle()
+            await world.edit(**{section: required})
         before = created_objects(world)
-        for _, value in choices:
-            harness = world.copy()
-            harness.apply("World", "aurora", **{section: required | value if required else value})
-            try:
-                old, new = (parse_manifest(item.kube.read("World", "aurora")) for item in (world, harness))
-            except InvalidManifest:
-                continue
-            if old.spec != new.spec:
-                break
-        else:
-            raise AssertionError(f"no value of this test edits {path}")
-        if refused := check_change(old, new):
+        edited = with_new_value(world, section, (required | value if required else value for _, value in choices))
+        assert edited, f"no value of this test edits {path}"
+        harness, edit = edited
+        if refused := check_change(parsed(world), parsed(harness)):
             assert f"spec.{path}".startswith(str(refused[0].field)), path
+            continue
+        await harness.once()
+        # A count of 0 would hide the other edits of its section.
+        has_effect = not path.endswith("replicas") and created_objects(harness) != before
+        if has_effect and only_the_rollout_remains(harness) and (both := with_new_value(together, section, [edit])):
+            together = both[0]
             continue
         await harness.settle()
         if f"spec.{path}" in " ".join(item["message"] for item in harness.world["conditions"]):
@@ -181,5 +209,7 @@ async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_cond
             harness.lose_last_valid()  # the edit would otherwise wait for the ConfigMap or Secret that it names
             await harness.settle()
         assert created_objects(harness) != before, f"an edit of {path} is lost"
-        assert not_as_declared(harness) == [], path
-        assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected"), path
+        assert_converged(harness, path)
+    if together is not unedited:
+        await together.settle()
+        assert_converged(together, section)

@@ -66,9 +66,9 @@ async def test_no_genesis_is_created_for_an_edit_that_was_taken_back(is_taken_ba
 
 @pytest.mark.parametrize("is_taken_back", [True, False])
 async def test_no_node_gets_a_command_for_a_request_that_was_taken_back(is_taken_back: bool) -> None:
-    harness = await running(4)
+    harness = await running(2)
     async with lagging(harness) as operator:
-        show(operator, harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: "aurora-3"}}}))
+        show(operator, harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: "aurora-1"}}}))
         if is_taken_back:
             harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: None}}})
     assert bool(harness.nodes.transfer_recipients) != is_taken_back

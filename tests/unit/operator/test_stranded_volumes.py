@@ -16,7 +16,8 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.kube_nodes import accepts_pod, parse_kube_node
 from agentworld_operator.resources.objects import SELECTED_NODE, Object
 from agentworld_util.clock import timestamp
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
+from tests.unit.operator.test_lost_blocks import with_blocks
 
 TAINT = {"key": "team", "value": "a", "effect": "NoSchedule"}
 POD, VOLUME_PROBE, ROOM_PROBE = "aurora-3", "aurora-3.volume.canary", "aurora-3.room.canary"
@@ -30,25 +31,20 @@ def lose_machine(harness: Harness, *names: str) -> None:
         harness.kube.remove("Pod", name)
 
 
-def volumes(harness: Harness) -> dict[str, str]:
-    names = harness.kube.names("PersistentVolumeClaim")
-    return {name: harness.kube.read("PersistentVolumeClaim", name)["metadata"]["uid"] for name in names}
-
-
 @pytest.mark.slow
 async def test_validator_gets_a_new_volume_if_its_machine_does_not_return() -> None:
     harness = await running(4)
-    before = volumes(harness)
+    before = harness.uids("PersistentVolumeClaim")
     lose_machine(harness, "aurora-3")
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "Unschedulable")
-    assert volumes(harness) == before, "a machine that restarts is not gone"
+    assert harness.uids("PersistentVolumeClaim") == before, "a machine that restarts is not gone"
     assert harness.outcome.requeue_seconds is not None
     assert 200 < harness.outcome.requeue_seconds <= 300, "the operator schedules another reconcile"
 
     harness.now_ms += int(harness.outcome.requeue_seconds * 1000)
     await harness.settle()
-    changed = {name for name, uid in volumes(harness).items() if before.get(name) != uid}
+    changed = {name for name, uid in harness.uids("PersistentVolumeClaim").items() if before.get(name) != uid}
     assert changed == {"aurora-3"}
     assert len(harness.events("VolumeGivenUp")) == 1
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
@@ -59,12 +55,12 @@ async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes
     text_snapshot: SnapshotAssertion,
 ) -> None:
     harness = await running(4)
-    before = volumes(harness)
+    before = harness.uids("PersistentVolumeClaim")
     lose_machine(harness, "aurora-2", "aurora-3")
     await harness.settle()
     harness.now_ms += 3_600_000
     await harness.settle()
-    assert volumes(harness) == before
+    assert harness.uids("PersistentVolumeClaim") == before
     says = harness.message("World", "aurora", "Degraded")
     assert says == text_snapshot
     command = re.search(r"kubectl -n default delete pvc (aurora-[23]) # aurora-[01] ", says)
@@ -87,8 +83,7 @@ async def test_deleting_the_volume_of_the_only_validator_is_never_suggested(text
         await harness.settle()
         for kind, name in (("World", "aurora"), ("Validator", "aurora-0")):
             says = harness.message(kind, name, "Degraded")
-            assert "`kubectl uncordon node1`" in says
-            assert says == text_snapshot
+            assert mentioning(says, "`kubectl uncordon node1`") == text_snapshot
             assert "delete pvc" not in says
         harness.now_ms += 3_600_000
     assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0"]
@@ -98,9 +93,7 @@ async def test_deleting_the_volume_of_the_only_validator_is_never_suggested(text
 @pytest.mark.parametrize("lacks", ["the newest blocks", "the oldest blocks"])
 async def test_deleting_a_volume_is_not_suggested_while_the_others_are_missing_blocks(lacks: str) -> None:
     """The others may have missed the last block, or may still be fetching old blocks after a restore."""
-    harness = await running(4)
-    harness.nodes.commit(18)
-    await harness.settle()
+    harness = await with_blocks()
     lose_machine(harness, "aurora-2", "aurora-3")
     if lacks == "the newest blocks":
         harness.nodes.height -= 1

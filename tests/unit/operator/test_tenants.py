@@ -41,18 +41,6 @@ def fail_requests(harness: Harness, errors: dict[str, Exception]) -> None:
     harness.kube.find, harness.kube.get = guard(harness.kube.find), guard(harness.kube.get)
 
 
-def fail_lists(harness: Harness, failing_kind: str, error: Exception) -> None:
-    """Make the lists of one kind raise an error. ``del harness.kube.find`` ends that."""
-    find = harness.kube.find
-
-    async def find_others(kind: str, *arguments: Any, **options: Any) -> Any:
-        if kind == failing_kind:
-            raise error
-        return await find(kind, *arguments, **options)
-
-    harness.kube.find = find_others
-
-
 @pytest.fixture
 def reconciled(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The names of the reconciled Worlds. The reconcile of a World whose name starts with `hangs` never ends."""
@@ -128,7 +116,7 @@ async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_live
 async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
     harness = Harness()
     create_world(harness, "default", "aurora")
-    fail_lists(harness, "MembershipKey", KubernetesError("overloaded", status=500))
+    harness.fail_lists(KubernetesError("overloaded", status=500), "MembershipKey")
     async with operating(harness, delivers=lambda: False) as operator:
         await asyncio.sleep(30)
         assert (harness.kube.reads["Validator"] > 3, operator.deaf_kinds) == (True, set())
@@ -141,7 +129,7 @@ async def test_a_failed_list_of_an_optional_kind_blocks_no_other_kind(
 ) -> None:
     harness = Harness()
     create_world(harness, "default", "aurora")
-    fail_lists(harness, kind, error)
+    harness.fail_lists(error, kind)
     async with operating(harness) as operator:
         await eventually(lambda: "aurora" in reconciled and operator.readiness_error() is None)
         assert set(operator.scopes[None].kinds) == set(OWN_KINDS) - {kind}
@@ -167,7 +155,7 @@ async def test_the_advice_for_a_failed_list_fits_its_cause(
     kind: str, status: int, expected: set[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     harness = Harness()
-    fail_lists(harness, kind, KubernetesError("failed", status=status))
+    harness.fail_lists(KubernetesError("failed", status=status), kind)
     await create_controller(harness).scopes[None].relist()
     assert "failed to list" in caplog.text
     assert {word for word in ("networkPolicy.apiServerPorts", "CRDs") if word in caplog.text} == expected
@@ -224,7 +212,7 @@ async def test_polling_one_world_does_not_stop_the_polling_of_others(
 async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     harness = await running(1)
     resources = [("World", "aurora"), ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")]
-    fail_lists(harness, "Secret", KubernetesError("secrets is forbidden", status=403))
+    harness.fail_lists(KubernetesError("secrets is forbidden", status=403), "Secret")
     async with operating(harness) as operator, time_passing(harness):
         await asyncio.sleep(56)
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
@@ -291,7 +279,7 @@ async def test_a_failure_after_the_status_write_does_not_make_the_status_alterna
 
 async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit(caplog: pytest.LogCaptureFixture) -> None:
     harness = await running(1)
-    fail_lists(harness, "Secret", TimeoutError("of one request"))
+    harness.fail_lists(TimeoutError("of one request"), "Secret")
     async with operating(harness) as operator:
         await eventually(lambda: operator.queue.failed)
     assert "failed to reconcile because of an unexpected error" in caplog.text

@@ -15,6 +15,7 @@ from tests.unit.operator.operating import operating, reconciled
 from tests.unit.operator.test_world_metrics import samples
 
 HOUR_MS = 3_600_000
+BY_KUBELET = "TerminationByKubelet"
 EVICTED = {"phase": "Failed", "reason": "Evicted", "message": "The node was low on resource: memory. "}
 
 
@@ -54,7 +55,7 @@ def rows(harness: Harness) -> list[tuple[str, str]]:
     [("aurora-1", "Validator aurora-1"), ("aurora-gateway", "spec.gateway"), ("aurora-observer", "spec.observers")],
 )
 async def test_each_oom_kill_of_any_node_is_reported_once(prefix: str, template: str) -> None:
-    harness = await running(4, observers={"replicas": 1})
+    harness = await running(2, observers={"replicas": 1})
     pod = next(name for name in harness.kube.names("Pod") if name.startswith(prefix))
     for count in (1, 2):
         harness.now_ms += HOUR_MS
@@ -67,7 +68,7 @@ async def test_each_oom_kill_of_any_node_is_reported_once(prefix: str, template:
 
 
 async def test_kill_is_not_reported_again_after_its_event_has_expired() -> None:
-    harness = await running(4)
+    harness = await running(2)
     await report(harness, "aurora-1", restarted(harness.now_ms))
     for name in harness.kube.names("Event"):
         harness.kube.remove("Event", name)
@@ -79,7 +80,7 @@ async def test_kill_is_not_reported_again_after_its_event_has_expired() -> None:
 @pytest.mark.parametrize("kill_before", [True, False])
 @pytest.mark.parametrize("write", [1, 2, 3])
 async def test_eviction_is_reported_once_wherever_the_operator_is_killed(write: int, kill_before: bool) -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.kill_at, harness.kube.kill_before = len(harness.kube.writes) + write, kill_before
     await report(harness, "aurora-1", EVICTED)
     await harness.settle()
@@ -90,36 +91,30 @@ async def test_eviction_is_reported_once_wherever_the_operator_is_killed(write: 
     assert len(harness.events("PodEvicted")) == 2
 
 
-@pytest.mark.parametrize("cause", ["EvictionByEvictionAPI", "PreemptionByScheduler"])
-async def test_drain_and_preemption_are_told_from_a_shortage(cause: str) -> None:
-    harness = await running(4)
-    await report(harness, "aurora-1", disrupted(harness.now_ms, cause))
-    (event,) = harness.events("PodDisrupted")
-    assert cause in event
-    assert rows(harness) == [("aurora-1", "PodDisrupted")]
-
-
 @pytest.mark.parametrize(
-    ("message", "reason", "cause"),
+    ("disruption", "message", "reason", "cause"),
     [
-        ("", "PodEvicted", "ephemeral-storage"),
-        ("The node was low on resource: memory. ", "PodEvicted", "low on resource: memory"),
-        ("The node had condition: [DiskPressure]. ", "PodEvicted", "DiskPressure"),
-        ("Pod was terminated in response to imminent node shutdown.", "PodDisrupted", "node shutdown"),
+        ("EvictionByEvictionAPI", "", "PodDisrupted", "EvictionByEvictionAPI"),
+        ("PreemptionByScheduler", "", "PodDisrupted", "PreemptionByScheduler"),
+        ("", "", "PodEvicted", "ephemeral-storage"),
+        (BY_KUBELET, "The node was low on resource: memory. ", "PodEvicted", "low on resource: memory"),
+        (BY_KUBELET, "The node had condition: [DiskPressure]. ", "PodEvicted", "DiskPressure"),
+        (BY_KUBELET, "Pod was terminated in response to imminent node shutdown.", "PodDisrupted", "node shutdown"),
     ],
 )
-async def test_removal_is_reported_although_the_node_has_stopped_cleanly(message: str, reason: str, cause: str) -> None:
-    """The kubelet then reports the phase Succeeded, and drops the pod's reason."""
-    harness = await running(4)
-    conditions = disrupted(harness.now_ms, "TerminationByKubelet", message) if message else {}
-    await report(harness, "aurora-1", {"phase": "Succeeded", **conditions})
+async def test_removal_is_reported_with_its_cause(disruption: str, message: str, reason: str, cause: str) -> None:
+    harness = await running(2)
+    conditions = disrupted(harness.now_ms, disruption, message) if disruption else {}
+    # If the kubelet removes a pod and its node stops cleanly, the phase is Succeeded and the pod has no reason.
+    phase = {"phase": "Succeeded"} if disruption in ("", BY_KUBELET) else {}
+    await report(harness, "aurora-1", phase | conditions)
     (event,) = harness.events(reason)
     assert cause in event
     assert rows(harness) == [("aurora-1", reason)]
 
 
 async def test_later_crash_does_not_hide_an_oom_kill() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.apply("World", "aurora", paused=True)
     await report(harness, "aurora-1", restarted(harness.now_ms))
     await report(harness, "aurora-1", restarted(harness.now_ms, count=2, reason="Error", exitCode=3))
@@ -129,12 +124,12 @@ async def test_later_crash_does_not_hide_an_oom_kill() -> None:
 
 
 async def test_sidecars_and_planned_stops_are_not_reported() -> None:
-    harness = await running(4)
+    harness = await running(2)
     await report(harness, "aurora-1", restarted(harness.now_ms, name="mesh"))
-    harness.kube.merge("Pod", "aurora-2", {"metadata": {"finalizers": ["example.com/hold"]}})
-    harness.kube.remove("Pod", "aurora-2")
+    harness.kube.merge("Pod", "aurora-0", {"metadata": {"finalizers": ["example.com/hold"]}})
+    harness.kube.remove("Pod", "aurora-0")
     stopped = restarted(harness.now_ms, reason="Completed", exitCode=0)
-    await report(harness, "aurora-2", stopped | {"phase": "Succeeded"})
+    await report(harness, "aurora-0", stopped | {"phase": "Succeeded"})
     assert rows(harness) == []
 
 
@@ -149,7 +144,7 @@ async def test_more_kills_than_the_status_can_list_are_each_reported_once() -> N
 
 
 async def test_refused_status_does_not_keep_an_evicted_pod_from_being_replaced() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.merge("Pod", "aurora-1", {"status": EVICTED})
     harness.kube.forbidden.append("status World aurora")
     with pytest.raises(KubernetesError, match="forbidden"):
@@ -158,7 +153,7 @@ async def test_refused_status_does_not_keep_an_evicted_pod_from_being_replaced()
 
 
 async def test_new_operator_exports_the_restarts_and_the_time_of_a_kill() -> None:
-    harness = await running(4)
+    harness = await running(2)
     killed_ms = harness.now_ms
     await report(harness, "aurora-1", restarted(killed_ms, count=3))
     async with operating(harness) as operator:

@@ -31,8 +31,7 @@ async def test_a_request_runs_once_and_outlasts_the_loss_of_either_secret_and_an
         harness.kube.remove("Secret", name)
         await harness.settle()
     for players in (None, {}):
-        harness.apply("World", "aurora", **with_players(players))
-        await harness.settle()
+        await harness.edit(**with_players(players))
     assert {node.access.revocations for node in harness.nodes.nodes.values()} == {record}
     assert entry(harness, "aurora-tickets", "revocations").encode() == record.encode()
 

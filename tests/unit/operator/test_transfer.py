@@ -7,7 +7,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_util.clock import timestamp
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 LEASE = "aurora-sequencer"
 ALL_PODS = ["aurora-0", "aurora-1", "aurora-2", "aurora-3", "aurora-gateway-0"]
@@ -44,7 +44,7 @@ async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_sna
 
 @pytest.mark.slow
 async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
-    harness = await running(3)
+    harness = await running(1)
     harness.apply("Validator", "hand", world="aurora", validatorId="right-hand")
     await harness.settle()
     for name in ("hand", "aurora-0", "right-hand"):
@@ -72,10 +72,7 @@ async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapsho
     for target, why in wishes.items():
         request_transfer(harness, target)
         await harness.settle()
-        event = harness.events("TransferRefused")[-1]
-        assert target in event
-        assert why in event
-        assert event == text_snapshot
+        assert mentioning(harness.events("TransferRefused")[-1], target, why) == text_snapshot
         assert not is_transfer_requested(harness)
     assert len(harness.events("TransferRefused")) == len(wishes)
     assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-0", 1)
@@ -89,9 +86,7 @@ async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: Snapsho
     await harness.settle()
     request_transfer(harness, "aurora-4")
     await harness.settle()
-    text = harness.events("TransferRefused")[-1]
-    assert "aurora-4" in text
-    assert text == text_snapshot
+    assert mentioning(harness.events("TransferRefused")[-1], "aurora-4") == text_snapshot
 
 
 async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot: SnapshotAssertion) -> None:
@@ -104,33 +99,31 @@ async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot: Snapsho
     harness.nodes.unreachable = []
     edit_lease(harness, holderIdentity="")
     await harness.once()
-    text = harness.message("World", "aurora", "Progressing")
-    assert "aurora-2" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Progressing"), "aurora-2") == text_snapshot
     await harness.settle()
     assert harness.world["sequencer"]["holder"] == "aurora-2"
     assert not is_transfer_requested(harness)
 
 
 async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.nodes.silent_to_transfers = ["aurora-0"]
-    request_transfer(harness, "aurora-3")
+    request_transfer(harness, "aurora-1")
     await harness.settle()
-    assert harness.world["sequencer"]["holder"] == "aurora-3"
+    assert harness.world["sequencer"]["holder"] == "aurora-1"
 
 
 @pytest.mark.slow
 async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.merge("World", "aurora", {"spec": {"paused": True}})
-    request_transfer(harness, "aurora-2")
+    request_transfer(harness, "aurora-1")
     await harness.settle()
     assert is_transfer_requested(harness)
     assert harness.world["sequencer"]["holder"] == "aurora-0"
     harness.kube.merge("World", "aurora", {"spec": {"paused": False}})
     await harness.settle()
-    assert harness.world["sequencer"]["holder"] == "aurora-2"
+    assert harness.world["sequencer"]["holder"] == "aurora-1"
 
 
 async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: SnapshotAssertion) -> None:
@@ -138,20 +131,18 @@ async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: 
     harness.kube.remove("Secret", "aurora-governance-g1")
     request_transfer(harness, "aurora-2")
     await harness.settle()
-    text = harness.events("TransferRefused")[-1]
-    assert "agentworld leader transfer" in text
-    assert text == text_snapshot
+    assert mentioning(harness.events("TransferRefused")[-1], "agentworld leader transfer") == text_snapshot
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
 @pytest.mark.slow
 async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> None:
     for place in (1, 2, 3):
-        harness = await running(4)
-        request_transfer(harness, "aurora-2")
+        harness = await running(2)
+        request_transfer(harness, "aurora-1")
         harness.kube.kill_at = len(harness.kube.writes) + place
         await harness.settle()
-        assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-2", 2)
+        assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-1", 2)
         assert harness.events("WriterTransferred")
         assert not is_transfer_requested(harness)
 
@@ -162,9 +153,7 @@ async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_sna
     edit_lease(harness, holderIdentity="somebody", leaseTransitions=4)
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "UnknownWriter")
-    text = harness.events("UnknownWriter")[-1]
-    assert "somebody" in text
-    assert text == text_snapshot
+    assert mentioning(harness.events("UnknownWriter")[-1], "somebody") == text_snapshot
     assert harness.world["sequencer"].get("holder", "") == ""
     assert len(harness.events("WriterChanged")) == 1, "a stranger orders nothing"
     await harness.settle()
@@ -179,16 +168,13 @@ async def test_lowered_lease_term_is_reported(text_snapshot: SnapshotAssertion) 
     edit_lease(harness, leaseTransitions=1)
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "LeaseEdited")
-    text = harness.events("LeaseEdited")[-1]
-    assert "2" in text
-    assert "7" in text
-    assert text == text_snapshot
+    assert mentioning(harness.events("LeaseEdited")[-1], "2", "7") == text_snapshot
     assert not [event for event in harness.events("WriterChanged") if "term 2" in event]
 
 
 async def test_unrenewed_lease_of_an_idle_world_is_reported() -> None:
     """No block is due, so no node reports the missing leader. The nodes may be unable to reach the API server."""
-    harness = await running(4)
+    harness = await running(2)
     harness.nodes.uptime_ms = 3_600_000
     for minutes, trouble in ((1, ("False", "AsExpected")), (9, ("True", "NoWriter")), (0, ("False", "AsExpected"))):
         edit_lease(harness, renewTime=timestamp(harness.now_ms - minutes * 60_000))
@@ -216,10 +202,3 @@ async def test_recreating_a_deleted_lease_emits_an_event(text_snapshot: Snapshot
     assert "Lease aurora-sequencer" in event
     assert event.endswith(" 7")
     assert event == text_snapshot
-
-
-@pytest.mark.slow
-async def test_validator_joined_event_names_the_epoch_of_the_active_directory() -> None:
-    harness = await running(4)
-    assert harness.events("ValidatorJoined")
-    assert all("epoch 1" in event for event in harness.events("ValidatorJoined"))

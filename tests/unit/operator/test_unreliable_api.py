@@ -9,9 +9,10 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from tests.effort import few_of
+from tests.unit.operator.buckets import BACKUP
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.operating import operating, time_passing
-from tests.unit.operator.test_restore_handoff import BACKUP, STORE, restored
+from tests.unit.operator.test_restore_handoff import STORE, restored
 from tests.unit.operator.test_rollout import images
 
 
@@ -25,7 +26,7 @@ async def pending_rollout() -> Harness:
 async def pending_restore() -> Harness:
     """Return a World on an empty cluster that is about to be restored from a backup."""
     harness, _ = await restored()
-    harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP, image={"tag": "2"})
+    harness.apply("World", "aurora", validators={"replicas": 2}, storage=STORE, backup=BACKUP, image={"tag": "2"})
     return harness
 
 
@@ -34,7 +35,7 @@ def is_done(harness: Harness) -> bool:
     conditions = [harness.condition("World", "aurora", kind) for kind in ("Ready", "Progressing")]
     if conditions != [("True", "AsExpected"), ("False", "AsExpected")]:
         return False
-    return images(harness) == ["node:2"] * 4 and "aurora-restored" not in harness.kube.names("Secret")
+    return {*images(harness)} == {"node:2"} and "aurora-restored" not in harness.kube.names("Secret")
 
 
 BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
@@ -45,8 +46,7 @@ BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
 async def test_restore_completes_despite_stale_lists(seed: int) -> None:
     harness = await pending_restore()
     epochs, late = len(harness.nodes.chain), harness.make_lists_stale(random.Random(seed))
-    for _ in range(60):
-        await harness.once()
+    await harness.passes(60)
     assert late() > 10
     assert is_done(harness)
     assert len(harness.nodes.chain) == epochs, "its keys are still those of its members"

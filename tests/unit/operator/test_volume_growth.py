@@ -11,7 +11,7 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.volumes import Growth, plan_growth
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 NEARLY_FULL = NodeStatus(storage_used_percent=80)
 NO_LIMIT = "storage.size"
@@ -83,8 +83,7 @@ def finish_resizes(harness: Harness) -> None:
 async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_snapshot: SnapshotAssertion) -> None:
     template = {"storage": {"size": "10Gi", "maxSize": "20Gi"}}
     harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": 4, "template": template})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 4, "template": template})
     finish_resizes(harness)
     restarts = len(harness.nodes.restarts)
     harness.nodes.used_percent = {"aurora-0": 85, "aurora-2": 99}
@@ -98,11 +97,7 @@ async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_sna
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
     says = harness.message("World", "aurora", "Degraded")
-    assert "aurora-0" in says
-    assert "storage.maxSize" in says
-    assert "20Gi" in says
-    assert says == text_snapshot
-    assert "aurora-2" in says
+    assert mentioning(says, "aurora-0", "storage.maxSize", "20Gi", "aurora-2") == text_snapshot
     assert len(harness.nodes.restarts) == restarts
     harness.nodes.used_percent = {}
     await harness.settle()
@@ -115,12 +110,10 @@ async def test_storage_class_without_expansion_is_reported_before_the_volume_is_
 ) -> None:
     harness = Harness()
     storage = {"size": "10Gi", "maxSize": "20Gi"}
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": storage}})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1, "template": {"storage": storage}})
     harness.kube.forbidden = ["patch PersistentVolumeClaim aurora-0"]
     harness.nodes.used_percent = {"aurora-0": 80}
-    for _ in range(3):
-        await harness.once()
+    await harness.passes(3)
     assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
     says = harness.message("World", "aurora", "Degraded")
     assert "patch PersistentVolumeClaim aurora-0 is forbidden" in says
@@ -156,15 +149,12 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     harness.now_ms += 300_000
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", reason)
-    text = harness.message("World", "aurora", "Degraded")
-    assert "15" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "15") == text_snapshot
     finish_resizes(harness)
     harness.nodes.used_percent = {}
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
-    harness.apply("World", "aurora", validators={"template": {"storage": {"size": "18Gi"}}})
-    await harness.settle()
+    await harness.edit(validators={"template": {"storage": {"size": "18Gi"}}})
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "each resize has its deadline"
 
 
@@ -182,8 +172,7 @@ async def test_a_claim_that_stays_terminating_is_reported_after_five_minutes() -
 
 @pytest.mark.slow
 async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
-    harness = Harness()
-    harness.apply("World", "aurora", validators={"replicas": 1})
+    harness = await running(1)
     harness.nodes.state_bytes, harness.nodes.state_limit_bytes = 799, 1000
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
@@ -194,8 +183,7 @@ async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
 
 
 async def test_the_world_shows_the_shortest_forecast_and_ignores_its_drift() -> None:
-    harness, day = Harness(), 86_400
-    harness.apply("World", "aurora", validators={"replicas": 1})
+    harness, day = await running(1), 86_400
     shown = []
     for seconds in (70 * day + 5, 68 * day, 30 * day, None):
         harness.nodes.seconds_left = seconds

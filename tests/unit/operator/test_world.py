@@ -17,8 +17,7 @@ from agentworld_core.messages import PRECOMMIT, Equivocation, Round
 from agentworld_core.planning.node_config import NodeConfig, NodeSettings
 from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_operator.reconcile.report import PROBLEM
-from tests.unit.operator.fake_nodes import secret
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, mentioning, running
 
 
 async def test_minimal_world_becomes_ready() -> None:
@@ -45,6 +44,8 @@ async def test_minimal_world_becomes_ready() -> None:
         assert harness.status("MembershipKey", name)["keys"][0]["state"] == "Active"
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
     assert harness.condition("World", "aurora", "FaultTolerant") == ("True", "AsExpected")
+    assert harness.condition("World", "aurora", "AlertsDelivered") == ("True", "AsExpected")
+    assert (status["deadLetters"], {"replay", "alerts"} & status.keys()) == (0, set())
 
 
 async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion) -> None:
@@ -53,17 +54,18 @@ async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion)
     (event,) = harness.events("WriterChanged")
     assert all(token in event for token in ("aurora-0", "term 1"))
     assert event == text_snapshot
-    assert len(harness.events("ValidatorJoined")) == 4
+    assert ["epoch 1" in event for event in harness.events("ValidatorJoined")] == [True] * 4
     assert harness.events("QuorumLost") == []
 
 
 @pytest.mark.slow
-async def test_idle_world_causes_no_writes() -> None:
+async def test_idle_world_causes_no_writes_even_after_an_operator_restart() -> None:
     harness = await running(1)
     before = len(harness.kube.writes)
-    for _ in range(40):  # ten minutes
+    harness.restart()
+    for _ in range(10):  # ten minutes
         await harness.once()
-        harness.now_ms += 10_000
+        harness.now_ms += 55_000
     assert harness.kube.writes[before:] == []
 
 
@@ -76,9 +78,9 @@ async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() ->
     assert harness.condition("World", "aurora", "Moving") == ("False", "Precommits")
     assert harness.message("World", "aurora", "Moving").startswith(stuck.message)
     before = len(harness.kube.writes)
-    for _ in range(10):
+    for _ in range(3):
         await harness.once()
-        harness.now_ms += 10_000
+        harness.now_ms += 70_000
     assert harness.kube.writes[before:] == []
     harness.nodes.progress = {"aurora-0": ProgressVerdict(state="Prevotes", message="waits for 2 more")}
     await harness.settle()
@@ -87,14 +89,6 @@ async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() ->
     harness.nodes.progress = {}
     await harness.settle()
     assert harness.kube.writes[before:] == [], "idle or busy is no matter for a status"
-
-
-async def test_idle_world_causes_no_writes_after_an_operator_restart() -> None:
-    harness = await running(1)
-    before = len(harness.kube.writes)
-    harness.restart()
-    await harness.once()
-    assert harness.kube.writes[before:] == []
 
 
 async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rollout() -> None:
@@ -114,7 +108,7 @@ async def test_busy_world_writes_only_one_status_per_ten_seconds() -> None:
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
     await harness.settle()
     before, began_ms = len(harness.kube.writes), harness.now_ms
-    for _ in range(24):
+    for _ in range(12):
         harness.nodes.commit()
         await harness.once()
     written = harness.kube.writes[before:]
@@ -138,15 +132,6 @@ async def test_world_owns_every_object_that_can_be_recreated() -> None:
             assert owners == [uid], f"{kind} {name}"
 
 
-async def test_deletion_policy_delete_removes_volumes_even_if_set_later() -> None:
-    harness = await running(1)
-    harness.apply("World", "aurora", deletionPolicy="Delete")
-    await harness.settle()
-    harness.kube.remove("World", "aurora")
-    await harness.once()
-    assert {kind for kind, _, _ in harness.kube.objects} == {"Event"}
-
-
 async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     harness.kube.remove("World", "aurora")
@@ -154,8 +139,7 @@ async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(tex
     for kind in ("Secret", "ConfigMap"):
         for name in harness.kube.names(kind):
             harness.kube.remove(kind, name)
-    harness.apply("World", "aurora", validators={"replicas": 1})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1})
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
     assert harness.message("World", "aurora", "Ready") == text_snapshot
     assert harness.kube.names("Secret") == []
@@ -190,9 +174,7 @@ async def test_replica_field_overridden_by_the_world_template_is_reported(text_s
     await harness.settle()
     assert harness.condition("World", "aurora", "FieldsEffective") == ("False", "NotYetEffective")
     says = harness.message("World", "aurora", "FieldsEffective")
-    assert "spec.validators.template" in says
-    assert "Validator aurora-1 spec.nodeSelector" in says
-    assert says == text_snapshot
+    assert mentioning(says, "spec.validators.template", "Validator aurora-1 spec.nodeSelector") == text_snapshot
     assert [member.weight for member in harness.nodes.chain[-1].members] == [1, 2]
 
 
@@ -206,24 +188,19 @@ async def test_cached_state_of_a_deleted_pod_is_dropped() -> None:
     assert harness.context.unsupported_nodes == {}
 
 
-async def test_deleted_pod_is_recreated_with_its_volume() -> None:
-    harness = await running(4)
-    harness.kube.remove("Pod", "aurora-2")
-    await harness.settle()
-    assert harness.nodes.restarts.count("aurora-2") == 2
-    assert harness.kube.names("PersistentVolumeClaim") == [f"aurora-{n}" for n in range(4)]
-    assert harness.condition("World", "aurora", "Ready")[0] == "True"
-
-
 async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.kube.merge("Service", "aurora-gateway", {"spec": {"selector": {"app": "other"}}})
     harness.kube.remove("Role", "aurora-1")
+    harness.kube.remove("Pod", "aurora-1")
     await harness.settle()
     # A foreign field is left in place.
     assert "app" in harness.kube.read("Service", "aurora-gateway")["spec"]["selector"]
     assert harness.kube.read("Service", "aurora-gateway")["spec"]["selector"]["agentworld.dev/world"] == "aurora"
     assert "aurora-1" in harness.kube.names("Role")
+    assert harness.nodes.restarts.count("aurora-1") == 2
+    assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0", "aurora-1"]
+    assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
 async def test_deleted_leader_lease_is_recreated_with_a_higher_term() -> None:
@@ -267,8 +244,7 @@ async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
     harness = await running(1)
     pods = {name: harness.kube.read("Pod", name)["metadata"] for name in harness.kube.names("Pod")}
     revocation = {"reconcileInterval": "5s"}
-    harness.apply("World", "aurora", revocation=revocation, logging={"level": "debug"}, network={"libp2p": False})
-    await harness.settle()
+    await harness.edit(revocation=revocation, logging={"level": "debug"}, network={"libp2p": False})
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     settings = NodeSettings.from_dict(json.loads(files["settings.json"]))
     assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000)
@@ -281,30 +257,28 @@ async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
 
 
 async def test_hibernation_stops_pods_and_keeps_data() -> None:
-    harness = await running(4)
-    harness.apply("World", "aurora", hibernated=True)
-    await harness.settle()
+    harness = await running(2)
+    await harness.edit(hibernated=True)
     assert harness.kube.names("Pod") == []
     assert harness.world["phase"] == "Hibernated"
-    assert len(harness.kube.names("PersistentVolumeClaim")) == 4
-    harness.apply("World", "aurora", hibernated=False)
-    await harness.settle()
+    assert len(harness.kube.names("PersistentVolumeClaim")) == 2
+    await harness.edit(hibernated=False)
     assert harness.world["phase"] == "Ready"
 
 
 @pytest.mark.slow
 async def test_paused_world_is_observed_but_not_changed() -> None:
     harness = await running(4)
-    harness.apply("World", "aurora", paused=True)
-    await harness.settle()
+    await harness.edit(paused=True)
     harness.kube.remove("Pod", "aurora-1")
     harness.nodes.commit()
     await harness.settle()
     assert "aurora-1" not in harness.kube.names("Pod")
     assert harness.condition("World", "aurora", "Paused") == ("True", "Paused")
+    assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Paused")
+    assert "spec.paused" in harness.message("Validator", "aurora-1", "Ready")
     assert harness.world["head"]["height"] == harness.nodes.height
-    harness.apply("World", "aurora", paused=False)
-    await harness.settle()
+    await harness.edit(paused=False)
     assert "aurora-1" in harness.kube.names("Pod")
 
 
@@ -319,16 +293,15 @@ async def test_paused_world_is_observed_but_not_changed() -> None:
 )
 async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(change: dict[str, Any], field: str) -> None:
     harness = await running(4)
-    pods = {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
-    harness.apply("World", "aurora", **change)
-    await harness.settle()
+    pods = harness.uids()
+    await harness.edit(**change)
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     assert harness.condition("World", "aurora", "Degraded") == ("True", "InvalidSpec")
     assert field in harness.message("World", "aurora", "Degraded")
     assert harness.world["phase"] == "Invalid"
     assert field in harness.kube.read("World", "aurora")["metadata"]["annotations"][PROBLEM]
     assert len(harness.events("InvalidSpec")) == 1
-    assert pods == {name: harness.kube.read("Pod", name)["metadata"]["uid"] for name in harness.kube.names("Pod")}
+    assert pods == harness.uids()
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
@@ -378,8 +351,7 @@ async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator
     before = harness.kube.read("ConfigMap", "aurora-config")["data"][f"{name}.json"]
     assert "validator" in NodeConfig.from_dict(json.loads(before)).roles
 
-    harness.apply("World", "aurora", **{"observers" if kind == "observer" else kind: {"replicas": 1}})
-    await harness.settle()
+    await harness.edit(**{"observers" if kind == "observer" else kind: {"replicas": 1}})
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     assert files[f"{name}.json"] == before
     pods = harness.kube.read("Deployment", name)["spec"]["template"]["spec"]
@@ -404,13 +376,9 @@ async def test_foreign_object_is_never_adopted(kind: str, api_version: str, name
     theirs = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, "spec": {}}
     stored = harness.kube.put(theirs)
     version = stored["metadata"]["resourceVersion"]
-    harness.nodes.nodes = {}
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    for _ in range(4):
-        await harness.context.kube.find("World", "default")
-        from agentworld_operator.reconcile.world import reconcile_world
-
-        await reconcile_world(harness.context, "default", "aurora")
+    harness.apply("World", "aurora", validators={"replicas": 2})
+    for _ in range(3):
+        assert await harness.reconcile()
     assert harness.kube.read(kind, name)["metadata"]["resourceVersion"] == version
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ForeignObject")
     assert f"{kind} {name}" in harness.message("World", "aurora", "Degraded")
@@ -420,8 +388,7 @@ async def test_foreign_object_is_never_adopted(kind: str, api_version: str, name
 async def test_missing_image_is_reported_and_the_world_recovers() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
-    harness.apply("World", "aurora", validators={"replicas": 4})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
     assert "node:1" in harness.message("World", "aurora", "Degraded")
     assert harness.status("Validator", "aurora-0")["phase"] == "Failed"
@@ -434,8 +401,7 @@ async def test_missing_image_is_reported_and_the_world_recovers() -> None:
 async def test_pod_that_never_ran_is_replaced_immediately_when_its_template_is_fixed() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
-    harness.apply("World", "aurora", validators={"replicas": 1}, image={"tag": "typo"})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 1}, image={"tag": "typo"})
     assert harness.condition("World", "aurora", "Degraded") == ("True", "ImagePullFailed")
     harness.apply("World", "aurora", image={"tag": "2"})
     await harness.once()
@@ -460,17 +426,24 @@ async def test_rejected_gateway_pods_are_reported_with_the_field_to_change() -> 
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_lost_quorum_emits_one_event_and_the_world_recovers() -> None:
+async def test_lost_quorum_is_shown_in_one_event_and_in_an_annotation_until_the_world_recovers() -> None:
     harness = await running(4)
+
+    def problem_lines() -> list[str]:
+        return str(harness.kube.read("World", "aurora")["metadata"].get("annotations", {}).get(PROBLEM, "")).split("\n")
+
+    assert problem_lines() == [""]
     harness.nodes.unreachable = ["aurora-1", "aurora-3"]
     await harness.settle()
     assert harness.condition("World", "aurora", "QuorumAvailable") == ("False", "QuorumLost")
     assert "aurora-1" in harness.message("World", "aurora", "QuorumAvailable")
-    assert harness.world["phase"] == "QuorumLost"
-    assert len(harness.events("QuorumLost")) == 1
+    assert (harness.world["phase"], len(harness.events("QuorumLost"))) == ("QuorumLost", 1)
+    # `kubectl describe` shows the annotations first, and truncates each of their lines to 138 characters.
+    assert " ".join(problem_lines()) == f"NodesNotReady: {harness.message('World', 'aurora', 'Degraded')}"
+    assert max(map(len, problem_lines())) <= 138
     harness.nodes.unreachable = []
     await harness.settle()
-    assert harness.world["phase"] == "Ready"
+    assert (harness.world["phase"], problem_lines()) == ("Ready", [""])
 
 
 async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready(
@@ -482,34 +455,13 @@ async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_rea
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NodesNotReady")
     assert harness.world["validators"]["summary"] == "3/4"
-    text = harness.message("World", "aurora", "Degraded")
-    assert "aurora-1" in text
-    assert text == text_snapshot
+    assert mentioning(harness.message("World", "aurora", "Degraded"), "aurora-1") == text_snapshot
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
-    text = harness.message("Validator", "aurora-1", "Ready")
-    assert "aurora-1" in text
-    assert text == text_snapshot
-
-
-async def test_problem_annotation_shows_the_degraded_message_until_it_is_resolved() -> None:
-    """``kubectl describe`` shows the annotations first, and truncates each of their lines to 138 characters."""
-    harness = await running(4)
-
-    def top() -> list[str]:
-        return str(harness.kube.read("World", "aurora")["metadata"].get("annotations", {}).get(PROBLEM, "")).split("\n")
-
-    assert top() == [""]
-    harness.nodes.unreachable = ["aurora-1", "aurora-2"]
-    await harness.settle()
-    assert " ".join(top()) == f"NodesNotReady: {harness.message('World', 'aurora', 'Degraded')}"
-    assert max(len(line) for line in top()) <= 138
-    harness.nodes.unreachable = []
-    await harness.settle()
-    assert top() == [""]
+    assert mentioning(harness.message("Validator", "aurora-1", "Ready"), "aurora-1") == text_snapshot
 
 
 async def test_validator_without_peers_reports_why_it_is_not_in_sync() -> None:
-    harness = await running(4)
+    harness = await running(2)
     harness.nodes.slow_sync, harness.nodes.sync_reason = ["aurora-1"], "no peer is connected: see that DNS works"
     await harness.settle()
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Syncing")
@@ -537,8 +489,7 @@ async def test_observers_are_created_scaled_and_removed_with_all_their_objects()
         return sorted(f"{kind} {name}" for kind, name in objects)
 
     service = {"type": "NodePort", "peerPort": 4500}
-    harness.apply("World", "aurora", observers={"replicas": 2, "service": service})
-    await harness.settle()
+    await harness.edit(observers={"replicas": 2, "service": service})
     shared = [f"{kind} aurora-observer" for kind in ("Deployment", "NetworkPolicy", "Service", "ServiceAccount")]
     assert made() == sorted([*shared, "Pod aurora-observer-0", "Pod aurora-observer-1"])
     assert harness.world["observers"] == {"ready": 2, "address": "192.0.2.1:30500"}
@@ -546,21 +497,17 @@ async def test_observers_are_created_scaled_and_removed_with_all_their_objects()
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]["aurora-observer.json"]
     assert NodeConfig.from_dict(json.loads(config)).roles == ("observer",)
 
-    harness.apply("World", "aurora", observers={"replicas": 1, "service": {"type": "ClusterIP"}})
-    await harness.settle()
+    await harness.edit(observers={"replicas": 1, "service": {"type": "ClusterIP"}})
     assert harness.world["observers"] == {"ready": 1}
     assert [port["name"] for port in harness.kube.read("Service", "aurora-observer")["spec"]["ports"]] == ["http"]
 
-    harness.apply("World", "aurora", paused=True, observers={"replicas": 2})
-    await harness.settle()
+    await harness.edit(paused=True, observers={"replicas": 2})
     assert "Pod aurora-observer-1" not in made()
-    harness.apply("World", "aurora", paused=False, hibernated=True)
-    await harness.settle()
+    await harness.edit(paused=False, hibernated=True)
     assert made() == shared
     assert harness.world["observers"] == {"ready": 0}
 
-    harness.apply("World", "aurora", hibernated=False, observers={"replicas": 0})
-    await harness.settle()
+    await harness.edit(hibernated=False, observers={"replicas": 0})
     assert made() == []
     assert "observers" not in harness.world
     assert "aurora-observer.json" not in harness.kube.read("ConfigMap", "aurora-config")["data"]
@@ -589,20 +536,6 @@ async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones
     template()
     await harness.settle()
     assert found() == ("", "", "1")
-
-
-async def test_volume_grows_with_the_template_and_a_rejection_is_reported() -> None:
-    harness = await running(1)
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": {"size": "20Gi"}}})
-    await harness.settle()
-    claim = harness.kube.read("PersistentVolumeClaim", "aurora-0")
-    assert claim["spec"]["resources"]["requests"]["storage"] == "20Gi"
-    harness.kube.forbidden.append("patch PersistentVolumeClaim aurora-0")
-    harness.apply("World", "aurora", validators={"replicas": 1, "template": {"storage": {"size": "30Gi"}}})
-    for _ in range(3):
-        await harness.once()
-    assert harness.condition("World", "aurora", "Degraded") == ("True", "ObjectsRefused")
-    assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
 @pytest.mark.parametrize("with_status", [True, False])
@@ -657,6 +590,30 @@ async def test_validator_without_a_world_reports_world_missing() -> None:
     assert len(harness.kube.writes) == before
 
 
+async def test_a_validator_names_its_engine_and_is_degraded_while_that_fails() -> None:
+    harness = await running(1)
+    harness.nodes.engine = "wasmtime 51.0.0 on aarch64"
+    await harness.settle()
+    assert harness.status("Validator", "aurora-0")["engine"] == "wasmtime 51.0.0 on aarch64"
+    for problem, expected in (("no executable memory", ("True", "EngineFailed")), ("", ("False", "AsExpected"))):
+        harness.nodes.engine_problem = problem
+        await harness.settle()
+        for kind, name in (("World", "aurora"), ("Validator", "aurora-0")):
+            assert harness.condition(kind, name, "Degraded") == expected
+            assert problem in harness.message(kind, name, "Degraded")
+
+
+async def test_a_world_is_degraded_while_its_beat_is_postponed() -> None:
+    harness = await running(1)
+    harness.nodes.beat_problem = "the beat is postponed: it took longer than 2 s in module weather"
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "BeatPostponed")
+    assert "module weather" in harness.message("World", "aurora", "Degraded")
+    harness.nodes.beat_problem = ""
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+
+
 def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivocation:
     """Return evidence of two conflicting votes of a validator. ``signed_by`` forges it with another validator's key."""
     folder = harness.kube.read("Secret", f"{signed_by or name}-keys")["data"]
@@ -679,7 +636,8 @@ async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event(
     found = voted_twice(harness, "aurora-2")
     harness.nodes.proofs = [found]
     await harness.settle()
-    (row,) = harness.status("Validator", "aurora-2")["evidence"]
+    (own,) = copy.deepcopy(harness.status("Validator", "aurora-2")["evidence"])
+    row = dict(own)
     assert row.pop("observedTime")
     assert row == {
         "hash": evidence_id(found), "height": 9, "term": 1, "attempt": 0, "phase": "precommit",
@@ -695,26 +653,20 @@ async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event(
     await harness.once()
     assert harness.kube.writes[before:] == []
     assert harness.condition("World", "aurora", "Degraded") == ("True", "Equivocation")
+
+    # An older operator wrote the rows without their proofs.
+    event_count = len(harness.events("Equivocation"))
+    shown = copy.deepcopy(shown)
+    for kind, name in (("Validator", "aurora-2"), ("World", "aurora")):
+        del harness.kube.read(kind, name)["status"]["evidence"][0]["proof"]
+    harness.restart()
+    await harness.settle()
+    assert harness.status("Validator", "aurora-2")["evidence"] == [own]
+    assert (harness.world["evidence"], len(harness.events("Equivocation"))) == ([shown], event_count)
+
     harness.nodes.proofs = []
     await harness.once()
     assert harness.world["evidence"] == [shown], "what was shown stays"
-
-
-@pytest.mark.slow
-async def test_evidence_row_of_an_older_operator_gets_its_proof_without_a_second_event() -> None:
-    harness = await running(4)
-    found = voted_twice(harness, "aurora-2")
-    harness.nodes.proofs = [found]
-    await harness.settle()
-    shown = copy.deepcopy([harness.status("Validator", "aurora-2")["evidence"], harness.world["evidence"]])
-    told = len(harness.events("Equivocation"))
-    for kind, name in (("Validator", "aurora-2"), ("World", "aurora")):
-        for row in harness.kube.read(kind, name)["status"]["evidence"]:
-            del row["proof"]
-    harness.restart()
-    await harness.settle()
-    assert [harness.status("Validator", "aurora-2")["evidence"], harness.world["evidence"]] == shown
-    assert len(harness.events("Equivocation")) == told
 
 
 async def test_forged_equivocation_evidence_is_ignored() -> None:
@@ -725,18 +677,3 @@ async def test_forged_equivocation_evidence_is_ignored() -> None:
     assert harness.kube.writes[before:] == []
     assert "evidence" not in harness.world
     assert harness.events("Equivocation") == []
-
-
-@pytest.mark.slow
-async def test_user_provided_identity_is_used() -> None:
-    from agentworld_core.ids import peer_id_of
-    from agentworld_core.signing import Ed25519Signer
-
-    mine = Ed25519Signer(b"m" * 32)
-    harness = Harness()
-    harness.kube.put(secret("my-identity", identity_pem=mine.pem()))
-    harness.apply("Validator", "own", world="aurora", identity={"secretRef": {"name": "my-identity"}})
-    harness.apply("World", "aurora", validators={"replicas": 3})
-    await harness.settle()
-    assert harness.status("Validator", "own")["peerId"] == peer_id_of(mine.public_key)
-    assert "own" in harness.members

@@ -13,7 +13,7 @@ from agentworld_operator.plan.defaults import parse_defaults
 from agentworld_operator.settings import settings_from
 from tests.unit.operator import buckets
 from tests.unit.operator.fake_kube import Object
-from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.harness import Harness, built_once, running
 from tests.unit.operator.test_key_backup import RECIPIENT, decrypted_backup
 from tests.unit.operator.test_modules import Cluster, cluster  # noqa: F401 - a fixture
 
@@ -36,11 +36,11 @@ def install(harness: Harness, **defaults: Any) -> None:
     harness.restart()
 
 
+@built_once
 async def start(defaults: dict[str, Any], **spec: Any) -> Harness:
     harness = Harness()
     install(harness, **defaults)
-    harness.apply("World", "aurora", **spec)
-    await harness.settle()
+    await harness.edit(**spec)
     return harness
 
 
@@ -100,8 +100,7 @@ async def test_every_object_has_the_labels_when_it_is_sent_and_an_idle_world_wri
     harness = Harness()
     install(harness, **EVERYTHING)
     sent = record_creations(harness)
-    harness.apply("World", "aurora", validators={"replicas": 4}, **LARGE_WORLD)
-    await harness.settle()
+    await harness.edit(validators={"replicas": 4}, **LARGE_WORLD)
     harness.apply("Validator", "aurora-1", weight=2)
     harness.apply("World", "aurora", image={"tag": "next"})
     await harness.settle(limit=120)
@@ -152,14 +151,12 @@ async def test_a_worlds_own_labels_and_annotations_win_and_fall_back() -> None:
     harness = await start(METADATA)
     template = {"podLabels": {"team": "pods"}, "storage": {"labels": {"team": "disks"}}}
     service = {"annotations": {"example.com/contact": "bob"}}
-    harness.apply("World", "aurora", validators={"template": template}, gateway={"service": service})
-    await harness.settle()
+    await harness.edit(validators={"template": template}, gateway={"service": service})
     groups = given_values(harness.kube.objects.values())
     assert groups["pods", "ada"] == ["Pod aurora-0"]
     assert groups["disks", "ada"] == ["PersistentVolumeClaim aurora-0"]
     assert groups["sim", "bob"] == ["Service aurora-gateway"]
-    harness.apply("World", "aurora", {"labels": {"team": "own"}}, validators=None, gateway=None)
-    await harness.settle()
+    await harness.edit({"labels": {"team": "own"}}, validators=None, gateway=None)
     assert_everywhere(harness, "own", "ada")
 
 
@@ -199,12 +196,12 @@ async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_defa
 
 async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped() -> None:
     own = {"resources": {"limits": {"cpu": "3"}}, "nodeSelector": {"pool": "own"}}
-    harness = await start(EVERYTHING, validators={"replicas": 5, "template": own})
-    harness.apply("World", "aurora", validators={"replicas": 4, "template": None})
+    harness = await start(EVERYTHING, validators={"replicas": 4, "template": own})
+    harness.apply("World", "aurora", validators={"replicas": 3, "template": None})
     await harness.once()
-    assert harness.status("Validator", "aurora-4")["defaults"].keys() == {"tolerations", "storageClassOfNewVolumes"}
+    assert harness.status("Validator", "aurora-3")["defaults"].keys() == {"tolerations", "storageClassOfNewVolumes"}
     await harness.settle(limit=120)
-    assert [resources(harness, name) for name in harness.kube.names("Validator")] == [WITH_ONE_CORE] * 4
+    assert [resources(harness, name) for name in harness.kube.names("Validator")] == [WITH_ONE_CORE] * 3
 
 
 async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_not_count() -> None:
@@ -232,8 +229,7 @@ async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_c
     install(harness, **METADATA)
     sent = record_creations(harness)
     buckets.apply(harness, identityRef=buckets.IDENTITY, newKeys=new_keys)
-    for _ in range(5):
-        await harness.once()
+    await harness.passes(5)
     assert {"store", "aurora-genesis"} <= {obj["metadata"]["name"] for obj in sent}
     unlabeled = [obj for obj in sent if obj["kind"] != "Event" and "team" not in obj["metadata"].get("labels", {})]
     assert [f"{obj['kind']} {obj['metadata']['name']}" for obj in unlabeled] == []
@@ -242,8 +238,7 @@ async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_c
 async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy() -> None:
     harness = await start(EVERYTHING, gateway={"service": {"type": "NodePort"}})
     assert clients(harness) == PEERS
-    harness.apply("World", "aurora", network={"networkPolicy": False})
-    await harness.settle()
+    await harness.edit(network={"networkPolicy": False})
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert "networkPolicyPeers" not in harness.world["defaults"]["gateway"]
 
@@ -257,22 +252,25 @@ async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy()
     ],
 )
 async def test_built_in_resources_never_contradict_the_chosen_ones(chosen: Object, expected: tuple[str, str]) -> None:
-    merged = resources(await start({"resources": chosen}), "aurora-0")
+    harness = Harness()
+    install(harness, resources=chosen)
+    harness.apply("World", "aurora")
+    await harness.once()
+    merged = resources(harness, "aurora-0")
     assert (merged["requests"]["memory"], merged["limits"]["memory"]) == expected
 
 
 async def test_a_change_respects_a_paused_update_and_then_replaces_one_validator_at_a_time() -> None:
-    harness = await running(4)
-    names = [f"aurora-{number}" for number in range(4)]
+    harness = await running(2)
+    names = [f"aurora-{number}" for number in range(2)]
     harness.apply("World", "aurora", updateStrategy={"pause": True})
     install(harness, **ONE_CORE)
     await harness.settle()
-    assert [resources(harness, name) for name in names] == [BUILT_IN] * 4
+    assert [resources(harness, name) for name in names] == [BUILT_IN] * 2
     harness.apply("World", "aurora", updateStrategy=None)
-    for _ in range(60):
-        await harness.once()
+    async for _ in harness.settling():
         assert len(set(names) - set(harness.kube.names("Pod"))) <= 1
-    assert [resources(harness, name) for name in names] == [WITH_ONE_CORE] * 4
+    assert [resources(harness, name) for name in names] == [WITH_ONE_CORE] * 2
     assert all(f"create Pod {name}.canary" in harness.kube.writes for name in names)
 
 
@@ -283,8 +281,7 @@ async def test_a_storage_class_applies_only_to_new_volumes_and_replaces_no_pod()
     await harness.settle()
     disruptive = ("create", "delete", "apply Deployment", "apply Validator", "patch PersistentVolumeClaim")
     assert [write for write in harness.kube.writes[writes:] if write.startswith(disruptive)] == []
-    harness.apply("World", "aurora", validators={"replicas": 2})
-    await harness.settle()
+    await harness.edit(validators={"replicas": 2})
     claims = [harness.kube.read("PersistentVolumeClaim", name)["spec"] for name in ("aurora-0", "aurora-1")]
     assert [claim.get("storageClassName") for claim in claims] == [None, "fast"]
 

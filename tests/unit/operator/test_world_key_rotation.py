@@ -24,8 +24,7 @@ def rotating(harness: Harness) -> list[str]:
 async def test_schedule_shows_in_the_keys_until_it_is_removed_and_changes_no_other_object() -> None:
     harness = await running(4)
     before = len(harness.kube.writes)
-    harness.apply("World", "aurora", validators={"keyRotation": {"interval": "720h"}})
-    await harness.settle()
+    await harness.edit(validators={"keyRotation": {"interval": "720h"}})
     times = next_rotations(harness)
     assert [time_ms - times[0] for time_ms in times] == [number * DAY_MS for number in range(4)]
     assert "nextRotationTime" not in harness.status("MembershipKey", "aurora-governance")
@@ -40,16 +39,14 @@ async def test_schedule_shows_in_the_keys_until_it_is_removed_and_changes_no_oth
 
 async def test_keys_that_fell_due_in_hibernation_rotate_one_at_a_time() -> None:
     harness = await running(4)
-    harness.apply("World", "aurora", validators={"keyRotation": {"interval": "720h"}}, hibernated=True)
-    await harness.settle()
+    await harness.edit(validators={"keyRotation": {"interval": "720h"}}, hibernated=True)
     harness.now_ms += 99 * DAY_MS
     await harness.settle()
     assert rotating(harness) == NAMES[:1]
     harness.apply("World", "aurora", hibernated=False)
     for name in NAMES:
         harness.restart()
-        for _ in range(15):
-            await harness.once()
+        async for _ in harness.settling():
             assert len(rotating(harness)) <= 1
         assert (rotating(harness), harness.member_keys(name)) == ([name], [1, 2])
         harness.now_ms += DAY_MS
