@@ -13,8 +13,8 @@ from agentworld_client.query.search_keys import search_keys
 from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.offline import DataDirSource
 from tests.archives import extract
-from tests.compat.conftest import RELEASE_7, since, started
-from tests.history_questions import ask_random_questions, read_everything
+from tests.compat.conftest import RELEASE_7, since
+from tests.history_questions import History, ask_random_questions, read_everything
 
 NAMES = {
     "kinds": ["pond.caught", "pond.*", "agent.moved", "agent.registered"],
@@ -27,6 +27,11 @@ NAMES = {
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     extract(request.param / "tickets.tar.xz", tmp_path)
     return tmp_path / "world"
+
+
+async def check_answers(source: DataDirSource | GatewayClient, history: History) -> None:
+    heights = range(len(history.times))
+    assert (await ask_random_questions(0, history, {source: heights}, NAMES, count=30))["complete"]
 
 
 async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_scan_finds(world: Path) -> None:
@@ -48,11 +53,7 @@ async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_s
 
 
 @pytest.mark.slow
-async def test_the_directory_and_its_restarted_node_answer_like_a_scan(world: Path) -> None:
+async def test_the_directory_answers_like_a_scan(world: Path) -> None:
+    """``test_ticket_world`` asks the restarted node the same questions."""
     with closing(DataDirSource(world)) as source:
-        history = await read_everything(source)
-        heights = range(len(history.times))
-        assert (await ask_random_questions(0, history, {source: heights}, NAMES, count=30))["complete"]
-    with started(world) as gateway:
-        async with GatewayClient(gateway, token=(world / "tokens/team").read_text().strip()) as client:
-            assert (await ask_random_questions(0, history, {client: heights}, NAMES, count=30))["complete"]
+        await check_answers(source, await read_everything(source))

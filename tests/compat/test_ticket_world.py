@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,8 @@ from agentworld_sandbox import WasmSandbox
 from agentworld_supervisor.ports import free_port
 from tests.archives import extract
 from tests.compat.conftest import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, run_command, since, started
+from tests.compat.test_search_index import check_answers
+from tests.history_questions import read_everything
 from tests.integration.buckets import SECRET, serving
 
 PROTOCOL_VERSIONS = {RELEASE_4: 5, RELEASE_5: 6, RELEASE_6: 7, RELEASE_7: 7, RELEASE_8: 8}
@@ -78,10 +81,14 @@ async def test_data_directory_is_intact_and_replays_with_the_same_report(
 
 
 @pytest.mark.slow
-async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(
+async def test_restarted_world_has_its_history_and_accepts_tickets_but_not_old_keys_or_banned_agents(
     recording: Path, recorded: dict[str, Any], unpacked: Path
 ) -> None:
     team_token = (unpacked / "world/tokens/team").read_text().strip()
+    history = None
+    if recording not in (RELEASE_4, RELEASE_5, RELEASE_6):  # the later releases have stored an index
+        with closing(DataDirSource(unpacked / "world")) as source:
+            history = await read_everything(source)
 
     async def fish(name: str, key: str) -> None:
         ticket = (unpacked / f"agents/{name}.ticket").read_text()
@@ -91,6 +98,8 @@ async def test_tickets_and_new_keys_work_but_old_keys_and_banned_agents_do_not(
     with started(unpacked / "world") as gateway:
         async with GatewayClient(gateway, token=team_token) as team:
             assert (await team.block(recorded["height"])).block.state_root == recorded["state_root"]
+            if history is not None:
+                await check_answers(team, history)
             stock, catches = 100.0, dict.fromkeys(("ada", "bob", "cy"), 0.0)
             for name, share in (("ada", 0.1), ("bob", 0.1), ("cy", 0.1), ("ada", 1 / 3), ("bob", 1e-7)):
                 catches[name] += stock * share
