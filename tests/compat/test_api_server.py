@@ -88,7 +88,7 @@ def install_crds(api: ApiServer, source: Path) -> None:
         wait_until(has_column, f"{file} is in effect")
 
 
-def store_examples(api: ApiServer, source: Path) -> Iterator[Object]:
+def store_examples(api: ApiServer, source: Path, *, retired: Object) -> Iterator[Object]:
     """Store a release's examples with server-side apply, so that their manager owns the retired fields."""
     for file in sorted(source.glob("examples/kubernetes/world*.yaml")):
         namespace = f"{source.name}-{file.stem}"
@@ -96,7 +96,7 @@ def store_examples(api: ApiServer, source: Path) -> Iterator[Object]:
         for example in yaml.safe_load_all(file.read_text()):
             if example and example["kind"] in FILES:
                 example["metadata"]["namespace"] = namespace
-                spec = merged(example["spec"], RETIRED_SPEC.get(example["kind"], {}))
+                spec = merged(example["spec"], retired.get(example["kind"], {}))
                 yield accepted(api.apply(path_of(example), as_manifest(example, spec=spec)))
 
 
@@ -125,7 +125,8 @@ def stored(api: ApiServer, tmp_path_factory: pytest.TempPathFactory) -> list[Obj
     for release in RELEASES:
         extract(release / "resources.tar.xz", folder / release.name)
         install_crds(api, folder / release.name)
-        objects += store_examples(api, folder / release.name)
+        has_retired_fields = RELEASES.index(release) <= RELEASES.index(RELEASE_7)
+        objects += store_examples(api, folder / release.name, retired=RETIRED_SPEC if has_retired_fields else {})
         if release == RELEASE_7:
             extract(release / "kubernetes.tar.xz", folder)
             objects += store_recording(api, folder)
@@ -137,7 +138,7 @@ def without(document: Object, retired: Object) -> Object:
     """Return a copy of a spec or a status without its retired fields."""
     rest = copy.deepcopy(document)
     for name, value in retired.items():
-        if name in ("genesis", "revocation", "storage"):
+        if name in ("genesis", "revocation", "storage") and name in rest:
             rest[name] = without(rest[name], value)
         else:
             rest.pop(name, None)
