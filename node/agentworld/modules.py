@@ -120,8 +120,8 @@ def _with_recorded_code(built: GenesisModule, code: bytes) -> GenesisModule:
 def build_quietly(module: ScriptSource, *, native: bool) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:
     """Build a script, and return its warnings instead of issuing them."""
     with alone:
-        imports = tuple(sorted(module.imports.items()))
-        return _build_cached(module.path, module.source, imports, native=native, checks=not ACCEPTS_MISTAKES.get())
+        name, imports = module.path.name, tuple(sorted(module.imports.items()))
+        return _build_cached(name, module.source, imports, native=native, checks=not ACCEPTS_MISTAKES.get())
 
 
 def build_deployed(module: ScriptSource) -> GenesisModule:
@@ -132,14 +132,14 @@ def build_deployed(module: ScriptSource) -> GenesisModule:
 
 @functools.lru_cache(maxsize=MAX_GENESIS_MODULES)  # or each run of a sweep would build all scripts again
 def _build_cached(
-    path: Path, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool, checks: bool
+    name: str, source: bytes, imports: tuple[tuple[str, bytes], ...], *, native: bool, checks: bool
 ) -> tuple[GenesisModule, tuple[BuildWarning, ...]]:
     engine()  # raises a helpful error if wasmtime is missing
     from agentworld_sandbox.scripts import build_script
 
     found: list[BuildWarning] = []
     report = found.extend if checks else None
-    code, manifest = build_script(path.name, source, beside=dict(imports), native=native, report=report)
+    code, manifest = build_script(name, source, beside=dict(imports), native=native, report=report)
     return genesis_module(manifest, code), tuple(found)
 
 

@@ -1,4 +1,4 @@
-"""Save rule scripts so that tests share their builds. A world builds a script again for each new path."""
+"""Save rule scripts so that tests share what the library caches by path, such as the template of a fast world."""
 
 import runpy
 from pathlib import Path

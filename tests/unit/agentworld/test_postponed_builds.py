@@ -6,6 +6,8 @@ import pickle
 import pytest
 
 import agentworld_sandbox.scripts
+from agentworld.fast.stand_ins import _find_outline
+from agentworld.modules import _build_cached
 from agentworld.world import World
 from agentworld_core.errors import InvalidField
 from tests.unit.agentworld.scripts import create_script_fixture
@@ -58,6 +60,9 @@ bank = create_script_fixture("bank.py", BANK)
 def builds(bank, monkeypatch):
     """The scripts that are built after the first fast world of the bank."""
     World(bank, fast=True)
+    World(bank, fast=True, RATE=1)
+    _find_outline.cache_clear()  # the first trial of a process also measures the memory that tracing needs once
+    _build_cached.cache_clear()  # or a build by an earlier test could hide one
     names, build = [], agentworld_sandbox.scripts.build_script
 
     def note_and_build(name, *args, **kwargs):
