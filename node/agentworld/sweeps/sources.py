@@ -10,7 +10,7 @@ import re
 import site
 import sys
 import sysconfig
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
@@ -66,15 +66,18 @@ def list_imported(observed: Inputs, *, at_start: bool = False) -> Inputs:
     if at_start and "IPython.extensions.autoreload" in sys.modules:  # it patches modules without importing them again
         _first_seen.clear()
     imported: Inputs = {}
+    read_version = functools.cache(_read_version)  # a package follows all the submodules that it has imported
     for name, namespace in list_namespaces().items():
         spec = namespace.get("__spec__")
         if name not in _first_seen or _first_seen[name][0] is not spec:
-            _first_seen[name] = spec, _identify_module(name, namespace, observed)
+            _first_seen[name] = spec, _identify_module(name, namespace, observed, read_version=read_version)
         imported |= _first_seen[name][1]
     return imported
 
 
-def _identify_module(name: str, namespace: Mapping[str, Any], observed: Inputs) -> Inputs:
+def _identify_module(
+    name: str, namespace: Mapping[str, Any], observed: Inputs, *, read_version: Callable[[tuple[Path, ...]], str]
+) -> Inputs:
     file, package = namespace.get("__file__"), name.partition(".")[0]
     if not isinstance(file, str) or package in (*OUR_PACKAGES, *MAIN_MODULES):
         return {}
@@ -89,7 +92,7 @@ def _identify_module(name: str, namespace: Mapping[str, Any], observed: Inputs) 
         return {("module", name): hash_file(file)}
     if name != package and _first_seen.get(package, (None, {}))[1]:
         return {}
-    return {("package", package): _read_version(metadata)}
+    return {("package", package): read_version(metadata)}
 
 
 def find_importable(kind: str, name: str) -> str | None:
@@ -115,11 +118,11 @@ def find_spec(name: str) -> ModuleSpec | None:
     return spec
 
 
-def _find_metadata(package: str, file: str) -> list[Path]:
+def _find_metadata(package: str, file: str) -> tuple[Path, ...]:
     directory, found, _ = file.rpartition(f"-packages{os.sep}")
     if not os.path.isdir(directory + found):
-        return []
-    return _index_packages(directory + found, os.stat(directory + found).st_mtime_ns).get(package, [])
+        return ()
+    return tuple(_index_packages(directory + found, os.stat(directory + found).st_mtime_ns).get(package, ()))
 
 
 @functools.lru_cache(maxsize=16)
@@ -133,8 +136,8 @@ def _index_packages(directory: str, _write_time: int) -> dict[str, list[Path]]:
     return index
 
 
-def _read_version(metadata: list[Path]) -> str:
+def _read_version(metadata: tuple[Path, ...]) -> str:
     """Return the versions of distributions, without parsing all of their metadata."""
     distributions = map(importlib.metadata.Distribution.at, metadata)
     texts = [found.read_text("METADATA") or found.read_text("PKG-INFO") or "" for found in distributions]
-    return " ".join(version for text in texts for version in re.findall(r"(?m)^Version: (.*)", text)[:1])
+    return " ".join(line[1] for text in texts if (line := re.search(r"(?m)^Version: (.*)", text)))
