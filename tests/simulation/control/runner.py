@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import functools
 import logging
 import os
 import random
@@ -21,8 +20,8 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.hashing import content_id
-from agentworld_core.signing import Ed25519Signer
 from tests.simulation.command import Outcome, PlantedBug
+from tests.simulation.control import shortcuts
 from tests.simulation.control.backups import KnownProblems, troubles_of
 from tests.simulation.control.cluster import SimulatedCluster
 from tests.simulation.control.cluster_oracles import ClusterOracles
@@ -91,7 +90,7 @@ def play(
         stack.callback(logging.disable, logging.root.manager.disable)
         logging.disable(logging.CRITICAL)
         patch.setattr(secrets, "token_bytes", random.Random(f"{seed}/keys").randbytes)
-        patch.setattr(Ed25519Signer, "from_pem", staticmethod(functools.cache(Ed25519Signer.from_pem)))
+        shortcuts.install(patch)
         if bug is not None:
             bug.patch(patch)
         if delays is None:

@@ -126,8 +126,8 @@ class SimulatedLoop(VirtualLoop):
     """Runs simulated processes in one thread. All timing variation comes from the seeded random generator."""
 
     turn_seconds = 0.0
-    arrival_seconds = 0.0  # it has no sockets
 
+    _selector: Any
     _ready: deque[asyncio.Handle]
     _scheduled: list[asyncio.TimerHandle]
 
@@ -138,6 +138,7 @@ class SimulatedLoop(VirtualLoop):
         self._rng = rng
         self._tasks_made = 0
         self.set_task_factory(self._make_task)
+        self._selector.select = self._jump
 
     def time(self) -> float:
         """Return the calling process's monotonic time, which includes its clock drift."""
@@ -211,6 +212,13 @@ class SimulatedLoop(VirtualLoop):
         handle = _Handle(callback, args, self, context)
         self._ready.append(handle)
         return handle
+
+    def _jump(self, timeout: float | None) -> list[Any]:
+        """Advance to the next timer. There are no sockets or threads, so polling them would only cost system calls."""
+        if timeout is None:
+            raise RuntimeError("everything waits for something that no timer brings about")
+        self.now += timeout
+        return []
 
     def _write_to_self(self) -> None:
         """Do nothing, because there is no real selector to wake up."""
