@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.access.credentials import NodeIdentityCheck, internal_credentials
+from agentworld_client.access.certificate_checks import NodeIdentityCheck
+from agentworld_client.access.credentials import internal_credentials
 from agentworld_core.access import AccessPolicy
 from agentworld_core.manifests.resources import MAX_WORLD_NAME
 from agentworld_operator.errors import KubernetesError
@@ -272,6 +273,14 @@ async def test_exposure_that_defeats_the_tokens_is_only_a_warning(spec: dict[str
 def test_open_peer_port_of_a_party_is_a_warning(peers: str, reasons: list[str]) -> None:
     spec = world("aurora", join={}, network={"peers": peers}).spec
     assert [finding.reason for finding in exposure_findings(spec, open_pods=())] == reasons
+
+
+@pytest.mark.parametrize(("exposure", "count"), [({"join": {}}, 1), ({}, 0)])
+def test_a_pod_without_an_access_file_is_a_warning_if_the_world_is_exposed(
+    exposure: dict[str, Any], count: int
+) -> None:
+    findings = exposure_findings(world("aurora", **exposure).spec, open_pods=["aurora-0"])
+    assert ["submit actions at aurora-0" in finding.message for finding in findings] == [True] * count
 
 
 async def test_longest_world_name_leaves_room_for_the_access_secrets() -> None:

@@ -486,7 +486,10 @@ async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: 
 
 
 @pytest.mark.slow
-def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_run_forwards_its_port_to_the_successor_of_a_gateway(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, output: str
+) -> None:
     def with_gateway(name: str) -> dict[str, Any]:
         spec = {"containers": [{"name": "node", "ports": [{"name": "internal", "containerPort": 8081}]}]}
         common = {"spec": spec, "status": {"phase": "Running"}}
@@ -505,8 +508,9 @@ def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster: Cluster, m
     after = {"objects": with_gateway("new"), "forward_seconds": 60}
     cluster.says |= {"objects": with_gateway("old"), "forward_seconds": 0, "after_forward": after}
     monkeypatch.setattr(kubectl_commands, "app", long_command)
-    result = cluster.invoke("run", "aurora", "--", "verify")
+    result = cluster.invoke("run", "aurora", "-o", output, "--", "verify")
     assert result.exit_code == 0, result.output
+    assert ("note:" in result.stderr) == (output == "table")
 
 
 def test_a_pod_without_an_internal_port_is_refused_as_too_old(cluster: Cluster) -> None:
